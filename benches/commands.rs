@@ -2,10 +2,7 @@
 //!
 //! `cargo bench --workspace --profile quick --bench commands -- GUESTS [PROGRAM]`. `PROGRAM` is another build of `vm-autoscale`.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a figure that cannot be taken ends the benchmark"
-)]
+#![allow(clippy::unwrap_used, reason = "a figure that cannot be taken ends the benchmark")]
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -57,13 +54,8 @@ const ROUTES: [&str; 12] = [
     "/api/v1/overview",
     "/api/v1/doctor",
 ];
-const CHANGING: [&str; 5] = [
-    "hint 101 --cpu 2",
-    "pause",
-    "resume",
-    "manage --all",
-    "release --all --undo-prepare",
-];
+const CHANGING: [&str; 5] =
+    ["hint 101 --cpu 2", "pause", "resume", "manage --all", "release --all --undo-prepare"];
 
 fn main() {
     let mut words = std::env::args().skip(1).filter(|word| word != "--bench");
@@ -88,21 +80,14 @@ fn main() {
     time_command(&node, &agent, "prepare --all --yes");
     let qm = node.path("usr/sbin/qm");
     for some in Vec::from_iter(ids).chunks(25) {
-        let start = |id: &u32| {
-            Command::new(&qm)
-                .args(["start", &id.to_string()])
-                .spawn()
-                .unwrap()
-        };
+        let start = |id: &u32| Command::new(&qm).args(["start", &id.to_string()]).spawn().unwrap();
         for mut started in Vec::from_iter(some.iter().map(start)) {
             assert!(started.wait().unwrap().success());
         }
     }
     // The guests boot, and the agent tests their devices.
     pause(Duration::from_secs(40));
-    eventually_within(LIMIT, "the agent decides", || {
-        daemon.log().contains("can reach")
-    });
+    eventually_within(LIMIT, "the agent decides", || daemon.log().contains("can reach"));
 
     for command in READING {
         time_command(&node, &agent, command);
@@ -117,19 +102,13 @@ fn main() {
 
 fn time_command(node: &Node, agent: &Path, words: &str) {
     let mut command = Command::new(agent);
-    command
-        .arg("--root")
-        .arg(node.root())
-        .args(words.split(' '));
+    command.arg("--root").arg(node.root()).args(words.split(' '));
     let began = Instant::now();
     let mut child = command.stdout(Stdio::null()).spawn().unwrap();
     let pid = Pid::from_raw(child.id() as i32);
     let ended = || {
-        waitid(
-            Id::Pid(pid),
-            WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG,
-        )
-        .unwrap()
+        waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG)
+            .unwrap()
     };
     while ended() == WaitStatus::StillAlive {
         if began.elapsed() > LIMIT {
@@ -140,25 +119,15 @@ fn time_command(node: &Node, agent: &Path, words: &str) {
     let took = began.elapsed().as_secs_f64();
     // The clock of a process stays readable until it is reaped, and leaves out the simulator's `qm` and `pvesh`.
     let own = Duration::from(clock_getcpuclockid(pid).unwrap().now().unwrap()).as_secs_f64();
-    println!(
-        "{took:7.2} s, {own:6.3} s of its own CPU time  {words} ({})",
-        child.wait().unwrap()
-    );
+    println!("{took:7.2} s, {own:6.3} s of its own CPU time  {words} ({})", child.wait().unwrap());
 }
 
 fn time_route(node: &Node, route: &str) {
     let began = Instant::now();
     let mut socket = UnixStream::connect(node.path("run/vm-autoscale/api.sock")).unwrap();
-    write!(
-        socket,
-        "GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    )
-    .unwrap();
+    write!(socket, "GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
     let status = answer.lines().next().unwrap();
-    println!(
-        "{:7.2} s  GET {route} ({status})",
-        began.elapsed().as_secs_f64()
-    );
+    println!("{:7.2} s  GET {route} ({status})", began.elapsed().as_secs_f64());
 }

@@ -3,10 +3,7 @@
 //! `cargo bench --workspace --bench failover`. The time is that of `vm-autoscale report` on a node without guests of its
 //! own, which reads all files of the cluster and computes the answer. The files are ordinary ones, and not in pmxcfs.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a figure that cannot be taken ends the benchmark"
-)]
+#![allow(clippy::unwrap_used, reason = "a figure that cannot be taken ends the benchmark")]
 
 use std::fmt::Write;
 use std::path::Path;
@@ -37,10 +34,8 @@ fn main() {
                 .arg(root.path());
             let began = Instant::now();
             let run = Run::execute(command, "report");
-            let (took, report) = (
-                began.elapsed(),
-                serde_json::from_str::<Value>(&run.stdout).unwrap(),
-            );
+            let (took, report) =
+                (began.elapsed(), serde_json::from_str::<Value>(&run.stdout).unwrap());
             let failover = &report["failover"];
             println!(
                 "{scheduler:>6}, nodes of {gib:>4} GiB: {took:>5.0?}; {} more guests; pve2: {}",
@@ -62,12 +57,7 @@ fn write_cluster(pve: &Path, scheduler: &str, memory: Mib) {
     for node in 1..=NODES {
         let name = format!("pve{node}");
         members.insert(name.clone(), json!({"id": node, "online": 1}));
-        writeln!(
-            rrd,
-            "pve2-node/{name}:9::1:0.4:128:0.1:0:{}:0:0:0",
-            memory.bytes()
-        )
-        .unwrap();
+        writeln!(rrd, "pve2-node/{name}:9::1:0.4:128:0.1:0:{}:0:0:0", memory.bytes()).unwrap();
         let mut guests = Vec::new();
         for vm in (100..100 + GUESTS).filter(|vm| vm % (NODES - 1) + 2 == node) {
             let size = Mib::gib(rng.choice([2, 4, 4, 8, 8, 16]).unwrap());
@@ -75,16 +65,8 @@ fn write_cluster(pve: &Path, scheduler: &str, memory: Mib) {
                 &format!("nodes/{name}/qemu-server/{vm}.conf"),
                 &format!("cores: 4\nmemory: {}\n", size.0),
             );
-            list.insert(
-                vm.to_string(),
-                json!({"node": name, "type": "qemu", "version": 1}),
-            );
-            writeln!(
-                rrd,
-                "pve2.3-vm/{vm}:9:vm:running:0:1:4:0.1:{}:0",
-                size.bytes()
-            )
-            .unwrap();
+            list.insert(vm.to_string(), json!({"node": name, "type": "qemu", "version": 1}));
+            writeln!(rrd, "pve2.3-vm/{vm}:9:vm:running:0:1:4:0.1:{}:0", size.bytes()).unwrap();
             if vm % 5 > 0 {
                 writeln!(resources, "vm: {vm}\n\tstate started\n").unwrap();
             }
@@ -98,15 +80,9 @@ fn write_cluster(pve: &Path, scheduler: &str, memory: Mib) {
         }
         let mut report = AgentReport::new("bench", clock::now(), String::new(), None);
         report.set_interval(Duration::from_secs(1));
-        report.offer = Some(Arc::new(NodeOffer {
-            kept: Mib::gib(8),
-            guests,
-            ..NodeOffer::default()
-        }));
-        write(
-            &format!("vm-autoscale/nodes/{name}.json"),
-            &report.encode().unwrap(),
-        );
+        report.offer =
+            Some(Arc::new(NodeOffer { kept: Mib::gib(8), guests, ..NodeOffer::default() }));
+        write(&format!("vm-autoscale/nodes/{name}.json"), &report.encode().unwrap());
     }
     let cluster = json!({"name": "large", "quorate": 1});
     write(

@@ -3,10 +3,7 @@
 //! `cargo bench --workspace --bench history`. 200 VMs with varying loads for 30 virtual days, with a decision every 10 seconds. The
 //! goals: two weeks by 15 minutes within 20 ms, a year by hour within 50 ms.
 
-#![allow(
-    clippy::expect_used,
-    reason = "a figure that cannot be taken ends the benchmark"
-)]
+#![allow(clippy::expect_used, reason = "a figure that cannot be taken ends the benchmark")]
 
 use std::time::{Duration, Instant};
 
@@ -43,11 +40,7 @@ fn main() {
             decisions += 1;
         }
         runtime.block_on(recorder.stop(clock::now(), Mib::gib(1), &Zone::default()));
-        assert_eq!(
-            recorder.dropped(),
-            0,
-            "the disk is too slow for this benchmark"
-        );
+        assert_eq!(recorder.dropped(), 0, "the disk is too slow for this benchmark");
     }
     let size = std::fs::metadata(&path).expect("the database").len();
     let per_vm_day = |bytes: u64| bytes as f64 / f64::from(VMS) / DAYS as f64 / 1024.0;
@@ -56,10 +49,7 @@ fn main() {
         size as f64 / 1048576.0,
         size as f64 / 1024.0 / f64::from(VMS)
     );
-    println!(
-        "written to the disk: {:.0} KiB a VM and day",
-        per_vm_day(self::written() - written)
-    );
+    println!("written to the disk: {:.0} KiB a VM and day", per_vm_day(self::written() - written));
     println!("tick: {:.2?} a VM", spent / decisions / VMS);
     add_year(&path, begin / 1000);
     let reader = Reader::open(&path).expect("the database");
@@ -74,9 +64,8 @@ fn main() {
     ] {
         let span = Duration::from_secs(if days == 0 { 7200 } else { days * 86_400 });
         let began = Instant::now();
-        let series = reader
-            .series(vm, to - span, to, Some(Duration::from_secs(step)))
-            .expect("samples");
+        let series =
+            reader.series(vm, to - span, to, Some(Duration::from_secs(step))).expect("samples");
         let took = began.elapsed();
         let times = took.as_secs_f64() / first.get_or_insert(took).as_secs_f64();
         let values = series.throttled.len();
@@ -98,19 +87,12 @@ fn sample(vm: u32, random: &mut fastrand::Rng) -> Sample {
     let cpu = base * (0.5 + random.f64());
     let memory = 1024.0 + base * 3000.0 + random.f64() * 200.0;
     let id = (1000 + vm).try_into().expect("a VMID");
-    Sample::from_amounts(
-        id,
-        Some([cpu, cpu.ceil()]),
-        Some([memory, (memory * 1.15).ceil()]),
-        0.0,
-    )
+    Sample::from_amounts(id, Some([cpu, cpu.ceil()]), Some([memory, (memory * 1.15).ceil()]), 0.0)
 }
 
 /// The number of bytes that this process has written to disks.
 fn written() -> u64 {
     let io = std::fs::read_to_string("/proc/self/io").expect("/proc/self/io");
-    let line = io
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes: "));
+    let line = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
     line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
 }

@@ -55,9 +55,7 @@ fn ordinary(id: u32) -> Vm {
 
 /// Starts the agent, and reduces `vms` to a quarter. The agent then has the default policy, and returns only what is needed.
 fn reduced(node: &Node, vms: impl Iterator<Item = u32> + Clone) -> Daemon {
-    node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    memory: {{min: {QUARTER}MiB, low: 40%}}\n"
-    ));
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    memory: {{min: {QUARTER}MiB, low: 40%}}\n"));
     let daemon = node.daemon();
     let is_reduced = |id| node.conf(id).contains(&format!("balloon: {QUARTER}\n"));
     eventually("the VMs are reduced", || vms.clone().all(is_reduced));

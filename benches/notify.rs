@@ -1,9 +1,6 @@
 //! The time that a tick needs to queue an event, which must be very short, also in a burst of 10,000 events.
 
-#![allow(
-    clippy::expect_used,
-    reason = "a figure that cannot be taken ends the benchmark"
-)]
+#![allow(clippy::expect_used, reason = "a figure that cannot be taken ends the benchmark")]
 #![allow(clippy::unwrap_used, reason = "a benchmark ends where it fails")]
 
 use std::hint::black_box;
@@ -18,10 +15,7 @@ const BURST: u32 = 10_000;
 
 /// Three channels that send nothing before the end of the burst.
 fn settings() -> Settings {
-    let mut settings = Settings {
-        gather: Duration::from_secs(3_600),
-        ..Settings::default()
-    };
+    let mut settings = Settings { gather: Duration::from_secs(3_600), ..Settings::default() };
     for name in ["phone", "mail", "hook"] {
         let channel = ChannelSettings::new(Kind::Command(Command {
             program: "/bin/true".into(),
@@ -40,39 +34,22 @@ fn event(n: u32, important: bool) -> Event {
         node: "pve1".parse().unwrap(),
         vm: None,
         kind: if important {
-            EventKind::Degraded {
-                what,
-                why: "something does not answer".to_owned(),
-            }
+            EventKind::Degraded { what, why: "something does not answer".to_owned() }
         } else {
-            EventKind::Recovered {
-                what,
-                after: Duration::from_secs(1),
-                why: None,
-            }
+            EventKind::Recovered { what, after: Duration::from_secs(1), why: None }
         },
     }
 }
 
 fn notifying(c: &mut Criterion) {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let _inside = runtime.enter();
-    let around = NodeContext {
-        node: "pve1".parse().unwrap(),
-        root: "/".into(),
-        credentials: None,
-    };
+    let around = NodeContext { node: "pve1".parse().unwrap(), root: "/".into(), credentials: None };
     let mut group = c.benchmark_group("notify");
     group.throughput(Throughput::Elements(u64::from(BURST)));
     group.sample_size(10);
-    for (name, important) in [
-        ("10000 notices", false),
-        ("10000 warnings, in the spool", true),
-    ] {
+    for (name, important) in [("10000 notices", false), ("10000 warnings, in the spool", true)] {
         group.bench_function(name, |bench| {
             bench.iter_batched(
                 || {

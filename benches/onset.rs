@@ -45,15 +45,9 @@ fn main() {
     );
     let (kind, rounds): (_, Vec<[f64; 5]>) = if std::env::args().any(|arg| arg == "guest") {
         let turn = turn();
-        (
-            "real guest",
-            (0..ROUNDS).map(|round| real(round, &turn)).collect(),
-        )
+        ("real guest", (0..ROUNDS).map(|round| real(round, &turn)).collect())
     } else {
-        (
-            "simulated",
-            (0..ROUNDS / ON_A_NODE).flat_map(simulated).collect(),
-        )
+        ("simulated", (0..ROUNDS / ON_A_NODE).flat_map(simulated).collect())
     };
     for (name, fraction) in [("p50", 0.5), ("p95", 0.95)] {
         show(
@@ -152,21 +146,18 @@ fn grows(daemon: &Daemon, vm: u32, since: Moment) -> Option<Moment> {
 /// The start of `qm` for the first scale-up after `since`, and the time of the read-back.
 fn life_of_the_change(node: &Node, vm: u32, since: Moment) -> Option<(Moment, Moment)> {
     let (events, _) = events::read(&Layout::new(node.root()).data_dir()).ok()?;
-    events
-        .into_iter()
-        .map(|event| event.kind)
-        .find_map(|kind| match kind {
-            EventKind::Changed(done)
-                if done.change.vm.get() == vm
-                    && done.change.method.resource() == Resource::Cpu
-                    && done.change.grows()
-                    && done.at > since =>
-            {
-                let took = i64::try_from(done.took.as_millis()).unwrap();
-                Some((Moment::from_millis(done.at.as_millis() - took), done.at))
-            }
-            _ => None,
-        })
+    events.into_iter().map(|event| event.kind).find_map(|kind| match kind {
+        EventKind::Changed(done)
+            if done.change.vm.get() == vm
+                && done.change.method.resource() == Resource::Cpu
+                && done.change.grows()
+                && done.at > since =>
+        {
+            let took = i64::try_from(done.took.as_millis()).unwrap();
+            Some((Moment::from_millis(done.at.as_millis() - took), done.at))
+        }
+        _ => None,
+    })
 }
 
 /// The time of the state, and the state of the CPU.

@@ -24,10 +24,7 @@ fn main() {
         (scenario.node.cpus, scenario.node.memory_mib) = (256, 1 << 20);
         scenario.node.update_ms = 1000;
     };
-    let node = Node::shaped(
-        large,
-        GUESTS.map(|id| Vm::new(id).without("tags").cores(4).vcpus(4)),
-    );
+    let node = Node::shaped(large, GUESTS.map(|id| Vm::new(id).without("tags").cores(4).vcpus(4)));
     node.write("var/lib/pve-sim/delays.yaml", "startup_s: 0.75\n");
     let file = |vm| node.path(&format!("var/lib/rrdcached/db/pve-vm-9.0/{vm}"));
     records::create(&node, 999, records::PVE_9, 0..30 * records::DAY, |ago| {
@@ -49,9 +46,7 @@ fn measure(node: &Node, source: &str) {
     let report = node.agent(["report", "--output-format", "json"]).json();
     let (took, processes) = (began.elapsed(), node.commands().len() - before);
     let guests = report["guests"].as_array().unwrap().iter();
-    let read = guests
-        .filter(|guest| guest["cpu"]["days"].as_f64() > Some(29.0))
-        .count();
+    let read = guests.filter(|guest| guest["cpu"]["days"].as_f64() > Some(29.0)).count();
     println!(
         "{source:>9}: {read} guests with a month of records in {took:.1?}, {processes} processes"
     );

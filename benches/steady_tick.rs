@@ -71,14 +71,8 @@ enum Beside {
 }
 
 fn main() {
-    let counts: Vec<u32> = std::env::args()
-        .filter_map(|word| word.parse().ok())
-        .collect();
-    let counts = if counts.is_empty() {
-        vec![0, 100, 1000]
-    } else {
-        counts
-    };
+    let counts: Vec<u32> = std::env::args().filter_map(|word| word.parse().ok()).collect();
+    let counts = if counts.is_empty() { vec![0, 100, 1000] } else { counts };
     if std::env::args().any(|word| word == "hour") {
         return counts.into_iter().for_each(watch_an_hour);
     }
@@ -97,16 +91,10 @@ fn main() {
         "processes"
     );
     if std::env::args().any(|word| word == "unmanaged") {
-        return counts
-            .into_iter()
-            .filter(|count| *count > 0)
-            .for_each(compare_unmanaged);
+        return counts.into_iter().filter(|count| *count > 0).for_each(compare_unmanaged);
     }
     if std::env::args().any(|word| word == "fixed") {
-        return counts
-            .into_iter()
-            .filter(|count| *count > 0)
-            .for_each(measure_fixed);
+        return counts.into_iter().filter(|count| *count > 0).for_each(measure_fixed);
     }
     for count in counts {
         let quiet = measure(count, Guests::Calm, Beside::Nothing);
@@ -151,9 +139,7 @@ fn watch_an_hour(count: u32) {
     let daemon = node.daemon();
     let written = || {
         let io = fs::read_to_string(format!("/proc/{}/io", daemon.pid())).unwrap();
-        let bytes = io
-            .lines()
-            .find_map(|line| line.strip_prefix("write_bytes: "));
+        let bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
         bytes.unwrap().parse::<f64>().unwrap() / 1e6
     };
     for minutes in (5..=60).step_by(5) {
@@ -174,22 +160,15 @@ fn watch_an_hour(count: u32) {
 
 /// A VM whose CPU load changes all the time, and whose need of memory has a peak every 40 to 90 minutes.
 fn busy_vm(number: u32) -> Vm {
-    let wave = |low, high, period_s, duty| {
-        Curve::Square(Square {
-            low,
-            high,
-            period_s,
-            duty,
-        })
-    };
+    let wave = |low, high, period_s, duty| Curve::Square(Square { low, high, period_s, duty });
     let spread = f64::from(number % 100);
-    let vm = Vm::new(1000 + number)
-        .cores(4)
-        .vcpus(1)
-        .memory(8192)
-        .balloon(4096);
-    vm.cpu(wave(0.4, 1.9, 60.0 + 30.0 * spread, 0.1))
-        .uses_memory(wave(1500.0, 3000.0, 2400.0 + 30.0 * spread, 0.05))
+    let vm = Vm::new(1000 + number).cores(4).vcpus(1).memory(8192).balloon(4096);
+    vm.cpu(wave(0.4, 1.9, 60.0 + 30.0 * spread, 0.1)).uses_memory(wave(
+        1500.0,
+        3000.0,
+        2400.0 + 30.0 * spread,
+        0.05,
+    ))
 }
 
 /// Gives a node capacity for `count` VMs with two vCPUs.
@@ -235,11 +214,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
     let server = "influxdb: db\n\tserver 127.0.0.1\n\tport 9\n";
     node.write("etc/pve/status.cfg", server);
     let daemon = node.daemon();
-    let ticks = || {
-        daemon
-            .state_file()
-            .map_or(0, |state| figure(&state, "/ticks/count"))
-    };
+    let ticks = || daemon.state_file().map_or(0, |state| figure(&state, "/ticks/count"));
     let wait_for = |tick| {
         eventually_within(Duration::from_secs(600), "the agent decides", || {
             pause(Duration::from_millis(200));
@@ -280,12 +255,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
     let state = daemon.state_file().unwrap();
     // An agent that cannot decide would be cheap.
     let is_measured = |vm: &&serde_json::Value| vm["cpu"]["need"].is_number();
-    let judged = state["vms"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(is_measured)
-        .count();
+    let judged = state["vms"].as_array().unwrap().iter().filter(is_measured).count();
     if (judged < count as usize && guests != Guests::Unmanaged) || state["problems"].is_array() {
         println!(
             "{judged} of {count} VMs are measured; first problem: {}",
@@ -294,9 +264,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
     }
     let resident = daemon.memory_kib("VmRSS") / 1024;
     assert!(daemon.stop().success());
-    let saved = fs::metadata(node.path("var/lib/vm-autoscale/memory.json"))
-        .unwrap()
-        .len();
+    let saved = fs::metadata(node.path("var/lib/vm-autoscale/memory.json")).unwrap().len();
     let a_day = saved * SAVES_A_DAY + grown * 86_400 / (last - first);
     let per_tick = cpu / (last - first) as u32;
     let milliseconds = |pointer| {
@@ -329,9 +297,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
 /// Reads the event stream until the measurement is over.
 fn follow(socket: &Path, is_over: &AtomicBool) {
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream
-        .write_all(b"GET /api/v1/events/stream HTTP/1.1\r\nHost: h\r\n\r\n")
-        .unwrap();
+    stream.write_all(b"GET /api/v1/events/stream HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     // Each tick sends an event, so the read ends.
     let mut part = [0; 4096];
     while !is_over.load(Ordering::Relaxed) && stream.read(&mut part).unwrap() > 0 {}
@@ -354,10 +320,7 @@ fn flood(socket: &Path, client: usize, is_over: &AtomicBool) {
 /// One of the agent's statistics.
 fn figure(state: &serde_json::Value, pointer: &str) -> u64 {
     let figures = &state["agent"]["figures"];
-    figures
-        .pointer(pointer)
-        .and_then(serde_json::Value::as_u64)
-        .unwrap_or(0)
+    figures.pointer(pointer).and_then(serde_json::Value::as_u64).unwrap_or(0)
 }
 
 /// The total CPU time of the daemon. /proc counts in steps of 10 ms, and an empty node uses about 50 ms in a run.

@@ -50,10 +50,7 @@ impl Cluster {
     /// The snippets on local storages, as this node has them. Blocks.
     pub(crate) fn local_hookscripts(&self, layout: &Layout) -> BTreeMap<String, Hookscript> {
         let check = |(resource, volume): &(LocalResource, String)| {
-            Some((
-                volume.clone(),
-                self.resources.local_snippet(layout, *resource, volume)?,
-            ))
+            Some((volume.clone(), self.resources.local_snippet(layout, *resource, volume)?))
         };
         self.snippets.iter().filter_map(check).collect()
     }
@@ -61,34 +58,18 @@ impl Cluster {
     /// The memory for starts that each working agent has offered.
     pub(crate) fn memory_for_starts(&self) -> BTreeMap<NodeName, Mib> {
         let offered = |node: &NodeFacts| {
-            Some((
-                node.name.clone(),
-                self.reports.get(&node.name)?.offer.as_ref()?.for_starts?,
-            ))
+            Some((node.name.clone(), self.reports.get(&node.name)?.offer.as_ref()?.for_starts?))
         };
-        self.facts
-            .nodes
-            .iter()
-            .filter(|node| node.agent.is_ok())
-            .filter_map(offered)
-            .collect()
+        self.facts.nodes.iter().filter(|node| node.agent.is_ok()).filter_map(offered).collect()
     }
 
     /// Whether the warning is up to the agent of `node`: no other agent has given it, and none that could comes first by name.
     pub(crate) fn is_first_to_warn(&self, node: &NodeName) -> bool {
         let can_warn =
             |it: &&NodeFacts| it.online && matches!(it.agent, Ok(_) | Err(AgentObstacle::Paused));
-        let mut others = self
-            .facts
-            .nodes
-            .iter()
-            .filter(can_warn)
-            .filter(|it| it.name != *node);
+        let mut others = self.facts.nodes.iter().filter(can_warn).filter(|it| it.name != *node);
         others.all(|other| {
-            let offer = self
-                .reports
-                .get(&other.name)
-                .and_then(|it| it.offer.as_ref());
+            let offer = self.reports.get(&other.name).and_then(|it| it.offer.as_ref());
             offer.is_none_or(|offer| !offer.has_warned && other.name > *node)
         })
     }
@@ -104,10 +85,7 @@ impl Cluster {
         let is_paused = pause::for_cluster(&files)?.is_some();
         let (list, status) = (VmList::read(layout)?, Broadcasts::read(layout)?);
         let names = BTreeSet::from_iter(members.nodes.keys().cloned());
-        let (ha, votes) = (
-            HaSetup::read(layout, &names)?,
-            Votes::read(layout, &members)?,
-        );
+        let (ha, votes) = (HaSetup::read(layout, &names)?, Votes::read(layout, &members)?);
         let resources = Resources::read(layout, &names)?;
         let offer_of = |node: &NodeName| reports.get(node)?.offer.as_deref();
 
@@ -123,15 +101,10 @@ impl Cluster {
                 agent: agent(report, is_paused, now),
             }
         };
-        let nodes = members
-            .nodes
-            .iter()
-            .map(|(name, it)| (name, it.online == 1));
+        let nodes = members.nodes.iter().map(|(name, it)| (name, it.online == 1));
         let nodes = Vec::from_iter(nodes.map(node));
 
-        let offers = reports
-            .iter()
-            .filter_map(|(node, it)| Some((node, it.offer.as_ref()?)));
+        let offers = reports.iter().filter_map(|(node, it)| Some((node, it.offer.as_ref()?)));
         let offers =
             offers.flat_map(|(node, it)| it.guests.iter().map(move |it| ((node, it.vmid), it)));
         let offers = BTreeMap::from_iter(offers);
@@ -154,9 +127,7 @@ impl Cluster {
             };
             let mut config = VmConfig::parse(&text);
             if text.is_empty() || config.size_problem.is_some() {
-                config.memory = config
-                    .memory
-                    .max(last.map_or(Mib::ZERO, |last| last.memory));
+                config.memory = config.memory.max(last.map_or(Mib::ZERO, |last| last.memory));
             }
             if config.template {
                 continue;
@@ -168,10 +139,7 @@ impl Cluster {
                 && !matches!(files.read(&facts_path(id)), Ok(None))
             {
                 config.shares = None;
-                config
-                    .with_pending
-                    .iter_mut()
-                    .for_each(|next| next.shares = None);
+                config.with_pending.iter_mut().for_each(|next| next.shares = None);
             }
             let lines = ConfigLines::new(&text);
             let mut guest = GuestFacts {
@@ -197,12 +165,8 @@ impl Cluster {
                 if resource == LocalResource::Hookscript {
                     guest.makes_room_on = nodes_with(Hookscript::MakesRoom);
                 }
-                guest
-                    .resources
-                    .push((resource, &names - &nodes_with(Hookscript::Missing)));
-                guest
-                    .unchecked_on
-                    .extend(names.iter().filter(|node| on(node).is_none()).cloned());
+                guest.resources.push((resource, &names - &nodes_with(Hookscript::Missing)));
+                guest.unchecked_on.extend(names.iter().filter(|node| on(node).is_none()).cloned());
                 all_snippets.insert((resource, volume.to_owned()));
             }
             guests.push(guest);
@@ -214,26 +178,15 @@ impl Cluster {
             scheduler: ha.scheduler,
             crs_options: ha.crs_options,
             rebalances_above: ha.rebalances_above,
-            counted: counted
-                .reduce(|one, other| one.filter(|_| one == other))
-                .flatten(),
-            not_understood: ha
-                .not_understood
-                .into_iter()
-                .chain(votes.not_understood)
-                .collect(),
+            counted: counted.reduce(|one, other| one.filter(|_| one == other)).flatten(),
+            not_understood: ha.not_understood.into_iter().chain(votes.not_understood).collect(),
             master: ha.master,
             is_disarmed: ha.is_disarmed,
             needed_votes: votes.needed,
             nodes,
             guests,
         };
-        Ok(Some(Self {
-            facts,
-            reports,
-            resources,
-            snippets: all_snippets,
-        }))
+        Ok(Some(Self { facts, reports, resources, snippets: all_snippets }))
     }
 }
 
@@ -278,11 +231,7 @@ fn node_size(
 fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer>) -> GuestFacts {
     let (next, configured_size) = (config.next(), offer.and_then(|offer| offer.configured_size));
     let size_of = |config: &VmConfig| {
-        if config.is_pinned() {
-            config.memory
-        } else {
-            config.configured_options().most_memory()
-        }
+        if config.is_pinned() { config.memory } else { config.configured_options().most_memory() }
     };
     let size = size_of(config).max(configured_size.unwrap_or_default());
     let next_size = match config.kind() {
@@ -294,18 +243,11 @@ fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer
     // QemuConfig.pm and LXC/Config.pm: get_derived_property.
     let (cores, least_cpus) = match config.kind() {
         GuestKind::Qemu => (config.plugged_vcpus().into(), next.all_cores()),
-        GuestKind::Lxc => (
-            config.cpulimit.map_or(config.cores.into(), Cores::as_f64),
-            0,
-        ),
+        GuestKind::Lxc => (config.cpulimit.map_or(config.cores.into(), Cores::as_f64), 0),
     };
     // Windows writes to all its memory at each boot, whatever its balloon is.
     let at_boot = |config: &VmConfig| {
-        if config.is_windows() {
-            config.memory
-        } else {
-            Mib::ZERO
-        }
+        if config.is_windows() { config.memory } else { Mib::ZERO }
     };
     GuestFacts {
         kind: config.kind(),
@@ -317,10 +259,7 @@ fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer
             Boot::Gradual
         },
         least_cpus,
-        scheduled: Usage {
-            cores,
-            memory: config.memory,
-        },
+        scheduled: Usage { cores, memory: config.memory },
         managed: configured_size.is_some(),
         peak: offer.and_then(|offer| offer.peak),
         least,

@@ -5,10 +5,7 @@
 //! goals: half of the responses within 1 ms and 99 % within 10 ms, also through the page; metrics within 5 ms, with at
 //! most 25 series for each VM.
 
-#![allow(
-    clippy::expect_used,
-    reason = "a figure that cannot be taken ends the benchmark"
-)]
+#![allow(clippy::expect_used, reason = "a figure that cannot be taken ends the benchmark")]
 
 use std::future::ready;
 use std::io::{Read, Write};
@@ -70,10 +67,7 @@ fn main() {
         }
     });
 
-    println!(
-        "{:>28} {:>9} {:>9} {:>7} {:>9}",
-        "", "50 %", "99 %", "times", "KiB"
-    );
+    println!("{:>28} {:>9} {:>9} {:>7} {:>9}", "", "50 %", "99 %", "times", "KiB");
     let mut cheapest = None;
     let mut measure = |name: &str, ask: &mut dyn FnMut() -> usize| {
         let (mut times, mut size) = (Vec::new(), 0);
@@ -85,10 +79,7 @@ fn main() {
         times.sort_unstable();
         let (half, most) = (times[REQUESTS / 2], times[REQUESTS * 99 / 100]);
         let times = half.as_secs_f64() / cheapest.get_or_insert(half).as_secs_f64();
-        println!(
-            "{name:>28} {half:>9.1?} {most:>9.1?} {times:>7.1} {:>9.1}",
-            size as f64 / 1024.0
-        );
+        println!("{name:>28} {half:>9.1?} {most:>9.1?} {times:>7.1} {:>9.1}", size as f64 / 1024.0);
     };
     for (name, request, headers) in [
         ("health", "GET health", ""),
@@ -101,11 +92,7 @@ fn main() {
         ("events of all VMs", "GET events", ""),
         ("one VM, with a ticket", "GET guests/qemu/1100", TICKET),
         ("all VMs, with a ticket", "GET guests", TICKET),
-        (
-            "a command, rights asked anew",
-            "POST guests/qemu/1100/apply",
-            TICKET,
-        ),
+        ("a command, rights asked anew", "POST guests/qemu/1100/apply", TICKET),
     ] {
         measure(name, &mut || ask(&socket, request, headers).len());
     }
@@ -113,14 +100,10 @@ fn main() {
     {
         let mut page = page::Connection::open(dir.path(), &socket);
         let cookie = "Cookie: PVEAuthCookie=PVE:a@pve:6B0E1F5E::c2ln";
-        measure("all VMs, through the page", &mut || {
-            page.ask("guests", cookie).len()
-        });
+        measure("all VMs, through the page", &mut || page.ask("guests", cookie).len());
     }
     let metrics = ask(&socket, "GET metrics", "");
-    let series = metrics
-        .lines()
-        .filter(|line| line.contains("id=\"qemu/1100\""));
+    let series = metrics.lines().filter(|line| line.contains("id=\"qemu/1100\""));
     println!("series of a VM: {}", series.count());
 }
 
@@ -133,15 +116,10 @@ fn ask(socket: &Path, request: &str, headers: &str) -> String {
     );
     stream.write_all(head.as_bytes()).expect("the server reads");
     let mut answer = String::new();
-    stream
-        .read_to_string(&mut answer)
-        .expect("the server answers");
+    stream.read_to_string(&mut answer).expect("the server answers");
     // A command is refused after its rights were checked.
     let status = answer.get(9..12);
-    assert!(
-        matches!(status, Some("200" | "409" | "429")),
-        "{request}: {answer}"
-    );
+    assert!(matches!(status, Some("200" | "409" | "429")), "{request}: {answer}");
     answer
 }
 
@@ -202,10 +180,7 @@ fn grant_all(socket: &Path) {
             let mut request = [0; 4096];
             let length = stream.read(&mut request).unwrap_or(0);
             let request = String::from_utf8_lossy(&request[..length]);
-            let path = request
-                .split("path=")
-                .nth(1)
-                .and_then(|rest| rest.split(' ').next());
+            let path = request.split("path=").nth(1).and_then(|rest| rest.split(' ').next());
             let rights = json!({"VM.Audit": 1, "VM.Config.CPU": 1, "VM.Config.Memory": 1});
             let data = match path {
                 Some(path) => json!({path: rights}),

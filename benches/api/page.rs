@@ -31,10 +31,7 @@ impl Connection {
         let stream = TcpStream::connect(address).expect("the page listens");
         stream.set_nodelay(true).expect("a socket");
         let stream = connector.build().connect("localhost", stream);
-        Self {
-            stream: BufReader::new(stream.expect("a handshake")),
-            asked: 0,
-        }
+        Self { stream: BufReader::new(stream.expect("a handshake")), asked: 0 }
     }
 
     /// Sends a request and returns the body of the response.
@@ -52,10 +49,7 @@ impl Connection {
             line.clear();
             let read = self.stream.read_line(&mut line).expect("the page answers");
             assert!(read > 0, "the page has closed the connection");
-            assert!(
-                !line.starts_with("HTTP") || line.contains(" 200 "),
-                "{line}"
-            );
+            assert!(!line.starts_with("HTTP") || line.contains(" 200 "), "{line}");
             if let Some(text) = line.strip_prefix("content-length: ") {
                 length = text.trim().parse().expect("a length");
             }

@@ -109,12 +109,7 @@ impl Race {
             Resource::Cpu => own.cpu.max = Some(Cores::from_f64(max.max(1.0))),
             Resource::Memory => own.memory.max = Some(Mib::from_f64(max.max(1024.0))),
         }
-        Self {
-            resource,
-            demand,
-            own,
-            kind: methods.kind,
-        }
+        Self { resource, demand, own, kind: methods.kind }
     }
 
     /// The same race with another `patience` for the policy `adaptive`.
@@ -128,12 +123,8 @@ impl Race {
         let grid = Grid::within_limits(self.resource, &self.own);
         match contestant {
             Contestant::Ours(kind) => {
-                let own = VmSettings {
-                    policy: kind,
-                    ..self.own.clone()
-                };
-                self.replay(&own, &Settings::default())
-                    .size_history(&self.demand)
+                let own = VmSettings { policy: kind, ..self.own.clone() };
+                self.replay(&own, &Settings::default()).size_history(&self.demand)
             }
             Contestant::Vpa => self.run_rule(grid, &mut Vpa::default()),
             Contestant::Hpa => self.run_rule(grid, &mut Hpa::default()),
@@ -153,18 +144,11 @@ impl Race {
     }
 
     fn start(&self) -> f64 {
-        self.replay(&self.own, &Settings::default())
-            .start(&self.demand)
+        self.replay(&self.own, &Settings::default()).start(&self.demand)
     }
 
     fn replay<'a>(&self, own: &'a VmSettings, settings: &'a Settings) -> Replay<'a> {
-        Replay {
-            kind: self.kind,
-            resource: self.resource,
-            settings,
-            own,
-            begin: Moment::default(),
-        }
+        Replay { kind: self.kind, resource: self.resource, settings, own, begin: Moment::default() }
     }
 
     fn run_rule(&self, grid: Grid, rule: &mut dyn Rule) -> SizeHistory {

@@ -27,14 +27,8 @@ impl Default for PriceList {
     /// 180 GiB-seconds.
     fn default() -> Self {
         Self {
-            cpu: Prices {
-                unmet: 20.0,
-                change: 0.02,
-            },
-            memory: Prices {
-                unmet: 100.0,
-                change: 0.05,
-            },
+            cpu: Prices { unmet: 20.0, change: 0.02 },
+            memory: Prices { unmet: 100.0, change: 0.05 },
         }
     }
 }

@@ -36,11 +36,7 @@ pub struct Reaction {
 
 /// The reaction of `contestant` to a rise from one or two cores to all eight.
 pub fn reaction(contestant: Contestant, methods: Methods, prices: Prices) -> Reaction {
-    let mut reaction = Reaction {
-        decision: Vec::new(),
-        all_live: Vec::new(),
-        changes: Vec::new(),
-    };
+    let mut reaction = Reaction { decision: Vec::new(), all_live: Vec::new(), changes: Vec::new() };
     for round in 0..ROUNDS {
         let onset = CALM_MS + i64::try_from(round).unwrap_or(0) * ROUND_MS;
         let Some(demand) = demand(onset) else {
@@ -59,18 +55,12 @@ pub fn reaction(contestant: Contestant, methods: Methods, prices: Prices) -> Rea
         let seconds = |at: Option<i64>| at.map_or(f64::INFINITY, |at| (at - onset) as f64 / 1000.0);
         let first = after.iter().find(|(_, size)| *size > held);
         let all = after.iter().position(|(_, size)| *size >= MAX);
-        reaction
-            .decision
-            .push(seconds(first.map(|(at, _)| at - until_live)));
+        reaction.decision.push(seconds(first.map(|(at, _)| at - until_live)));
         reaction.all_live.push(seconds(all.map(|n| after[n].0)));
         let changes = all.map_or(f64::INFINITY, |n| (n + 1) as f64);
         reaction.changes.push(changes);
     }
-    for rounds in [
-        &mut reaction.decision,
-        &mut reaction.all_live,
-        &mut reaction.changes,
-    ] {
+    for rounds in [&mut reaction.decision, &mut reaction.all_live, &mut reaction.changes] {
         rounds.sort_by(f64::total_cmp);
     }
     reaction

@@ -58,9 +58,7 @@ pub fn cpu(races: &[Race], contestant: Contestant, prices: &PriceList) -> Option
             fraction(one.bill.short <= CPU_BOUND_FRACTION * one.bill.hours)
         })?,
         changes_a_day: mean(&all, |one| changes_a_day(&one.bill))?,
-        vms_with_few_changes: mean(&all, |one| {
-            fraction(changes_a_day(&one.bill) <= FEW_CHANGES)
-        })?,
+        vms_with_few_changes: mean(&all, |one| fraction(changes_a_day(&one.bill) <= FEW_CHANGES))?,
         allocated_to_used: ratios.get(ratios.len() / 2).copied()?,
         cost: mean(&all, |one| one.cost)?,
     })
@@ -99,10 +97,7 @@ fn bill(
     prices: &PriceList,
 ) -> Vec<Billed> {
     let prices = prices.of_resource(resource);
-    let races: Vec<&Race> = races
-        .iter()
-        .filter(|race| race.resource == resource)
-        .collect();
+    let races: Vec<&Race> = races.iter().filter(|race| race.resource == resource).collect();
     let next = AtomicUsize::new(0);
     let billed = Mutex::new(Vec::with_capacity(races.len()));
     let work = || {

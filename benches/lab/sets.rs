@@ -8,12 +8,7 @@ use vm_autoscale_backtest::trace::Trace;
 const SELECTION: [(&str, &[&str]); 4] = [
     (
         "cluster-1s",
-        &[
-            "1-0-10000-17-node6",
-            "1-0-100000-15-node7",
-            "6-0-50000-49-node5",
-            "7-0-50000-58-node6",
-        ],
+        &["1-0-10000-17-node6", "1-0-100000-15-node7", "6-0-50000-49-node5", "7-0-50000-58-node6"],
     ),
     ("servers-60s", &["server-1-6", "server-3-3"]),
     (
@@ -94,9 +89,7 @@ fn read_set(folder: &Path) -> Result<Set, String> {
     let files = files.filter(|path| path.extension().is_some_and(|ending| ending == "csv"));
     Ok(Set {
         name: name(folder),
-        traces: files
-            .map(|path| read_trace(&path, usize::MAX))
-            .collect::<Result<_, _>>()?,
+        traces: files.map(|path| read_trace(&path, usize::MAX)).collect::<Result<_, _>>()?,
     })
 }
 
@@ -108,10 +101,7 @@ fn read_trace(file: &Path, lines: usize) -> Result<Trace, String> {
 }
 
 fn name(path: &Path) -> String {
-    path.file_stem()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned()
+    path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn entries(folder: &Path) -> Result<Vec<PathBuf>, String> {

@@ -73,9 +73,8 @@ impl Options {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let price = match name {
             "only" => {
-                let found = Contestant::ALL
-                    .into_iter()
-                    .find(|contestant| contestant.name() == value);
+                let found =
+                    Contestant::ALL.into_iter().find(|contestant| contestant.name() == value);
                 let names = Contestant::ALL.map(Contestant::name).join(", ");
                 self.contestants
                     .push(found.ok_or(format!("--only {value}: must be one of {names}"))?);
@@ -138,21 +137,11 @@ fn run(options: &Options) -> Result<(), String> {
                         None => race,
                     })
                     .collect();
-                show_scores(
-                    options,
-                    methods,
-                    &format!("{}/{name}", folder.display()),
-                    &races,
-                );
+                show_scores(options, methods, &format!("{}/{name}", folder.display()), &races);
                 all.extend(races);
             }
             if sets.len() > 1 {
-                show_scores(
-                    options,
-                    methods,
-                    &format!("{}, all", folder.display()),
-                    &all,
-                );
+                show_scores(options, methods, &format!("{}, all", folder.display()), &all);
             }
         }
     }
@@ -171,10 +160,7 @@ fn show_reaction(options: &Options, methods: Methods) {
         "Reaction of a calm VM that becomes busy at any phase, in seconds (p50 / p95 of {})",
         reaction::ROUNDS
     );
-    println!(
-        "{:14}{:>20}{:>20}{:>12}",
-        "", "onset → decision", "→ 8 cores live", "changes"
-    );
+    println!("{:14}{:>20}{:>20}{:>12}", "", "onset → decision", "→ 8 cores live", "changes");
     for contestant in &options.contestants {
         // A fixed size does not react.
         if matches!(contestant, Contestant::Static | Contestant::Clairvoyant) {
@@ -234,9 +220,7 @@ fn show_scores(options: &Options, methods: Methods, title: &str, races: &[Race])
             memory.map(|memory| format!("{:.3}", memory.cost)),
         ];
         print!("{:14}", contestant.name());
-        cells
-            .into_iter()
-            .for_each(|cell| print!("{:>18}", cell.unwrap_or("–".to_owned())));
+        cells.into_iter().for_each(|cell| print!("{:>18}", cell.unwrap_or("–".to_owned())));
         println!();
     }
     println!();

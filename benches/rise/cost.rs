@@ -37,10 +37,7 @@ pub(super) fn run(agents: &[PathBuf]) {
 }
 
 pub(super) fn run_mixed(agents: &[PathBuf]) {
-    let guests = Guests {
-        containers: 300,
-        ..Guests::of_4_gib(50, 2)
-    };
+    let guests = Guests { containers: 300, ..Guests::of_4_gib(50, 2) };
     compare(agents, guests, &[false, true]);
 }
 
@@ -95,18 +92,13 @@ fn measure(agent: &Path, guests: Guests, phases: &[bool]) -> Vec<Sample> {
 
 /// The CPU time of node_exporter for one scrape of this machine.
 fn cost_of_a_scrape() -> Duration {
-    let address = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut exporter = Command::new("prometheus-node-exporter")
         .arg(format!("--web.listen-address={address}"))
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    eventually("node_exporter listens", || {
-        TcpStream::connect(address).is_ok()
-    });
+    eventually("node_exporter listens", || TcpStream::connect(address).is_ok());
     let before = cpu_time(exporter.id());
     for _ in 0..SCRAPES {
         let mut stream = TcpStream::connect(address).unwrap();

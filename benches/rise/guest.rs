@@ -26,11 +26,7 @@ const BEYOND: u64 = 300;
 
 pub(super) fn run(agents: &[PathBuf]) {
     for agent in agents {
-        println!(
-            "{}: {} of {RISES} survive",
-            agent.display(),
-            survivors(agent)
-        );
+        println!("{}: {} of {RISES} survive", agent.display(), survivors(agent));
     }
 }
 
@@ -45,9 +41,7 @@ fn survivors(agent: &Path) -> u32 {
     let file = FILE.replace("200%", "400%");
     node.write_config(&file);
     let daemon = node.daemon_of(agent);
-    eventually_within(LIMIT, "the VM is prepared", || {
-        node.conf(VM).contains("virtio-mem-pci")
-    });
+    eventually_within(LIMIT, "the VM is prepared", || node.conf(VM).contains("virtio-mem-pci"));
     node.qm(["start", &VM.to_string()]).succeeded();
     let mut guest = Serial::connect_to_shell(&node.path(&format!("run/qemu-server/{VM}.serial0")));
     eventually_within(LIMIT, "the guest brings memory online", || {
@@ -64,10 +58,7 @@ fn survivors(agent: &Path) -> u32 {
         pause(Duration::from_secs(3));
         let speed = speed(&mut guest);
         let leave = LEAST_LEFT.max((speed * LASTS_S) as u64);
-        guest.run(&format!(
-            "rm -f /run/go /run/done; mkfifo /run/go; {} &",
-            program(leave)
-        ));
+        guest.run(&format!("rm -f /run/go /run/done; mkfifo /run/go; {} &", program(leave)));
         pause(Duration::from_secs(3));
         let daemon = node.daemon_of(agent);
         pause(Duration::from_secs(12) + Duration::from_secs(1) * round / RISES);

@@ -10,10 +10,7 @@
 //! - `mixed` does the same for 300 containers and 50 VMs.
 //! - `guest` counts the survivors in a real Debian 12. It has the requirements of `tests/suites/real_guests`.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a figure that cannot be taken ends the benchmark"
-)]
+#![allow(clippy::unwrap_used, reason = "a figure that cannot be taken ends the benchmark")]
 
 mod cost;
 mod guest;
@@ -56,10 +53,7 @@ fn main() {
 /// The results of `measure` for all `agents`. They run at the same time, so that they share the noise of the machine.
 fn for_each<T: Send>(agents: &[PathBuf], measure: impl Fn(&Path) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
-        let runs: Vec<_> = agents
-            .iter()
-            .map(|agent| scope.spawn(|| measure(agent)))
-            .collect();
+        let runs: Vec<_> = agents.iter().map(|agent| scope.spawn(|| measure(agent))).collect();
         runs.into_iter().map(|run| run.join().unwrap()).collect()
     })
 }
@@ -75,12 +69,7 @@ struct Guests {
 
 impl Guests {
     fn of_4_gib(vms: u32, cores: u32) -> Self {
-        Self {
-            vms,
-            cores,
-            mib: 4096,
-            containers: 0,
-        }
+        Self { vms, cores, mib: 4096, containers: 0 }
     }
 }
 
@@ -99,11 +88,7 @@ fn fill(node: &Node, ids: Range<u32>, percent: u32) {
 fn growing(agent: &Path, guests: Guests, update_ms: u64) -> Node {
     let ids = 101..101 + guests.vms;
     let vm = |id| {
-        let vm = Vm::stock(id)
-            .cores(guests.cores)
-            .memory(guests.mib)
-            .cpu(0.02)
-            .stopped();
+        let vm = Vm::stock(id).cores(guests.cores).memory(guests.mib).cpu(0.02).stopped();
         vm.load(|load| load.files_mib = 4.0 * guests.mib as f64)
     };
     let node = Node::shaped(
@@ -120,9 +105,7 @@ fn growing(agent: &Path, guests: Guests, update_ms: u64) -> Node {
     node.write_config(FILE);
     let daemon = node.daemon_of(agent);
     for id in ids.clone() {
-        eventually_within(LIMIT, "the VM is prepared", || {
-            node.conf(id).contains("virtio-mem-pci")
-        });
+        eventually_within(LIMIT, "the VM is prepared", || node.conf(id).contains("virtio-mem-pci"));
         node.qm(["start", &id.to_string()]).succeeded();
     }
     pause(Duration::from_secs(25));

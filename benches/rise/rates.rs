@@ -25,18 +25,8 @@ struct Trial {
 }
 
 pub(super) fn run(agents: &[PathBuf]) {
-    let single = |mib, full, speed| Trial {
-        vms: 10,
-        mib,
-        full,
-        speed,
-        apart_s: 1.3,
-    };
-    let crowd = |full| Trial {
-        vms: 30,
-        apart_s: 0.0,
-        ..single(4096, Some(full), 1000.0)
-    };
+    let single = |mib, full, speed| Trial { vms: 10, mib, full, speed, apart_s: 1.3 };
+    let crowd = |full| Trial { vms: 30, apart_s: 0.0, ..single(4096, Some(full), 1000.0) };
     let trials = [
         single(4096, Some(70), 500.0),
         single(4096, Some(70), 2000.0),
@@ -82,10 +72,7 @@ impl Trial {
 
     /// VMs that can grow, and have come to rest at `full` percent.
     fn filled(self, agent: &Path, full: u32) -> (Node, Daemon) {
-        let guests = Guests {
-            mib: self.mib,
-            ..Guests::of_4_gib(self.vms, 2)
-        };
+        let guests = Guests { mib: self.mib, ..Guests::of_4_gib(self.vms, 2) };
         let node = growing(agent, guests, UPDATE_MS);
         fill(&node, 101..101 + self.vms, full);
         let daemon = node.daemon_of(agent);

@@ -31,17 +31,11 @@ pub(super) fn run(agents: &[PathBuf]) {
 }
 
 fn measure(agent: &Path) -> [u128; 3] {
-    let node = growing(
-        agent,
-        Guests::of_4_gib(BUSY.end - TIMED.start, 4),
-        UPDATE_MS,
-    );
+    let node = growing(agent, Guests::of_4_gib(BUSY.end - TIMED.start, 4), UPDATE_MS);
     fill(&node, TIMED.start..BUSY.end, 70);
     let _daemon = node.daemon_of(agent);
     pause(Duration::from_secs(20));
-    let mut times: Vec<_> = TIMED
-        .map(|id| until_plugged(&node, id).as_millis())
-        .collect();
+    let mut times: Vec<_> = TIMED.map(|id| until_plugged(&node, id).as_millis()).collect();
     times.sort_unstable();
 
     for id in BUSY {
@@ -50,31 +44,20 @@ fn measure(agent: &Path) -> [u128; 3] {
     pause(Duration::from_secs(15));
     for id in RISING {
         let from = node.vm(id).memory_used_mib;
-        let ramp = Ramp {
-            from,
-            to: from + 3.0 * SPEED,
-            over_s: 3.0,
-            after_s: 0.0,
-        };
+        let ramp = Ramp { from, to: from + 3.0 * SPEED, over_s: 3.0, after_s: 0.0 };
         node.set_load(id, |load| load.memory_mib = Curve::Ramp(ramp));
         pause(Duration::from_millis(1300));
     }
     pause(Duration::from_secs(4));
     let survivors = RISING.filter(|id| node.vm(*id).oom_kills == 0).count();
-    [
-        times[times.len() / 2],
-        times[times.len() * 95 / 100 - 1],
-        survivors as u128,
-    ]
+    [times[times.len() / 2], times[times.len() * 95 / 100 - 1], survivors as u128]
 }
 
 fn until_plugged(node: &Node, id: u32) -> Duration {
     // No two allocations have the same place between the agent's readings.
     pause(Duration::from_millis(330));
     let used = node.vm(id).memory_used_mib;
-    node.set_load(id, |load| {
-        load.memory_mib = Curve::Constant(used + ALLOCATED_MIB)
-    });
+    node.set_load(id, |load| load.memory_mib = Curve::Constant(used + ALLOCATED_MIB));
     let began = Instant::now();
     while node.vm(id).plugged_mib == 0 && began.elapsed() < LIMIT {
         pause(Duration::from_millis(5));

@@ -34,13 +34,8 @@ pub(super) fn read<T: DeserializeOwned + Send>(layout: &Layout, path: &str) -> O
         return None;
     }
     let client = Client::new(layout.api_socket());
-    let asked = async {
-        timeout(
-            READ_WITHIN,
-            client.request_json(Method::GET, path, &Value::Null),
-        )
-        .await
-    };
+    let asked =
+        async { timeout(READ_WITHIN, client.request_json(Method::GET, path, &Value::Null)).await };
     // In a thread of its own, because some commands call this from within a runtime.
     let answer = std::thread::scope(|scope| {
         let asking = std::thread::Builder::new().spawn_scoped(scope, || block_on(asked).ok()?.ok());

@@ -32,11 +32,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let fields = json!({ "resource": args.only });
     let changes: Vec<ChangeResult> = agent::send_command(layout, Method::POST, &path, fields)?;
     let line = |done: &ChangeResult| {
-        format!(
-            "{} {}: {done}\n",
-            done.change.method.guest(),
-            done.change.vm
-        )
+        format!("{} {}: {done}\n", done.change.method.guest(), done.change.vm)
     };
     let shown = show(format, &changes, || changes.iter().map(line).collect());
     if changes.iter().all(|done| done.outcome == Outcome::Applied) {

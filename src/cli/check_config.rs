@@ -107,11 +107,7 @@ struct ClusterFile<'a> {
 impl<'a> ClusterFile<'a> {
     fn new((file, text): (&'a Path, &'a str)) -> Self {
         let digest = text_digest(text);
-        Self {
-            file,
-            text: Some(text),
-            digest,
-        }
+        Self { file, text: Some(text), digest }
     }
 }
 
@@ -167,10 +163,7 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
             let guest = args.vm.and_then(|vm| {
                 let mut guest = TaggedGuest::read(layout, &loaded.settings, vm)?;
                 if args.profile.is_none()
-                    && args
-                        .viewer
-                        .as_ref()
-                        .is_none_or(|viewer| viewer.sees_guest(vm))
+                    && args.viewer.as_ref().is_none_or(|viewer| viewer.sees_guest(vm))
                 {
                     guest.ranges =
                         block_on(guest_ranges(layout, &loaded.settings, state.as_ref(), vm))
@@ -200,13 +193,10 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
 /// The active settings of the cluster. If they cannot be read, the check continues without them and reports this.
 fn settings_of_cluster(layout: &Layout, answers: &Result<(), String>) -> Option<String> {
     let files = Mounted::new(layout.clone());
-    let settings = answers
-        .clone()
-        .and_then(|()| cluster::read_settings(&files).map_err(|e| e.to_string()));
+    let settings =
+        answers.clone().and_then(|()| cluster::read_settings(&files).map_err(|e| e.to_string()));
     settings.unwrap_or_else(|why| {
-        print_stderr(format_args!(
-            "checked without the cluster's settings: {why}"
-        ));
+        print_stderr(format_args!("checked without the cluster's settings: {why}"));
         None
     })
 }
@@ -246,10 +236,7 @@ fn check(
             Ok(CheckResult::Valid)
         }
         Ok(mut loaded) => {
-            let OnNode {
-                warnings,
-                mut guest,
-            } = on_node(&loaded);
+            let OnNode { warnings, mut guest } = on_node(&loaded);
             loaded.warnings.extend(warnings);
             guest.profile = args.profile.clone().or(guest.profile);
             usable(args, file, cluster, &loaded, &guest, format, out)
@@ -312,11 +299,8 @@ fn usable(
         }
     };
     // One report is the source of both the text and the JSON output.
-    let result = if loaded.warnings.is_empty() {
-        CheckResult::Valid
-    } else {
-        CheckResult::Warnings
-    };
+    let result =
+        if loaded.warnings.is_empty() { CheckResult::Valid } else { CheckResult::Warnings };
     let mut report = ConfigReport {
         file,
         result,

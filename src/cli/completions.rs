@@ -142,9 +142,7 @@ fn guest_candidates(layout: &Layout, state: &State) -> Words {
     let Some(Ok(Ok(Ok(list)))) = answers.then(read) else {
         return Vec::new();
     };
-    let here = list
-        .valid_guests()
-        .filter(|(_, guest)| guest.node == state.node);
+    let here = list.valid_guests().filter(|(_, guest)| guest.node == state.node);
     here.map(|(vm, _)| {
         let name = state.vm(vm).map(|vm| vm.name.to_string());
         (vm.to_string(), name)
@@ -155,9 +153,7 @@ fn guest_candidates(layout: &Layout, state: &State) -> Words {
 /// Adds completion candidates to the arguments that take a VMID, a profile, a channel or a step.
 fn with_values(command: clap::Command, layout: Layout, state: State) -> clap::Command {
     let vms = state.vms.iter();
-    let vms: Words = vms
-        .map(|vm| (vm.vmid.to_string(), Some(vm.name.to_string())))
-        .collect();
+    let vms: Words = vms.map(|vm| (vm.vmid.to_string(), Some(vm.name.to_string()))).collect();
     let named =
         |names: &[String]| -> Words { names.iter().map(|name| (name.clone(), None)).collect() };
     let profiles = named(&state.agent.profiles);

@@ -67,11 +67,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 /// The power cycles that are due, the findings about the node, those about guests, and the summary.
 fn text(report: &DoctorReport, node: &NodeName, shows_all: bool) -> String {
     let is_detailed = shows_all && report.vms.len() <= IN_DETAIL;
-    let mut text = if is_detailed {
-        String::new()
-    } else {
-        power_cycles(&report.vms)
-    };
+    let mut text = if is_detailed { String::new() } else { power_cycles(&report.vms) };
     let of_node = node_findings(report, shows_all);
     if !of_node.is_empty() {
         text += &format!("Node {node}\n{of_node}");
@@ -93,10 +89,7 @@ fn text(report: &DoctorReport, node: &NodeName, shows_all: bool) -> String {
         _ => format!("\n{counts}. Add --all for details.\n"),
     };
     if report.vms.is_empty() {
-        text += &format!(
-            "No guest of this node is managed. {}.\n",
-            how_to_begin("VMID")
-        );
+        text += &format!("No guest of this node is managed. {}.\n", how_to_begin("VMID"));
     }
     text.trim_start().to_owned()
 }
@@ -110,12 +103,7 @@ fn node_findings(report: &DoctorReport, shows_all: bool) -> String {
     for warning in shared(&report.attention) {
         text += &format!("  WARN {warning}\n");
     }
-    for note in shared(
-        report
-            .notes
-            .iter()
-            .filter(|it| shows_all || is_about_guests(it)),
-    ) {
+    for note in shared(report.notes.iter().filter(|it| shows_all || is_about_guests(it))) {
         text += &format!("  note {note}\n");
     }
     text
@@ -139,11 +127,7 @@ fn shared<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<String> {
     }
     let line = |(vms, text): (Vec<VmId>, String)| match vms[..] {
         [_] => text,
-        _ => format!(
-            "for {}: {}",
-            words::ranges(&vms),
-            text.trim_start_matches("VM VMID: ")
-        ),
+        _ => format!("for {}: {}", words::ranges(&vms), text.trim_start_matches("VM VMID: ")),
     };
     lines.extend(shared_texts(of_guests).into_iter().map(line));
     lines
@@ -151,9 +135,7 @@ fn shared<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<String> {
 
 /// One line for all VMs that wait for a power cycle.
 fn power_cycles(vms: &[VmFindings]) -> String {
-    let waiting = vms
-        .iter()
-        .filter(|vm| vm.kind == GuestKind::Qemu && vm.power_cycle.is_some());
+    let waiting = vms.iter().filter(|vm| vm.kind == GuestKind::Qemu && vm.power_cycle.is_some());
     let waiting = Vec::from_iter(BTreeSet::from_iter(waiting.map(|vm| vm.vmid)));
     power_cycle_step(&waiting).map_or_else(String::new, |step| format!("WARN {step}\n"))
 }
@@ -167,9 +149,7 @@ fn heading(vm: &VmFindings) -> String {
 
 fn findings<'a>(vm: &'a VmFindings, warnings: impl Iterator<Item = &'a Finding>) -> String {
     let faults = vm.faults.iter().map(|fault| format!("  FAIL {fault}\n"));
-    faults
-        .chain(warnings.map(|why| format!("  WARN {why}\n")))
-        .collect()
+    faults.chain(warnings.map(|why| format!("  WARN {why}\n"))).collect()
 }
 
 /// The changes that a guest can expect, its methods, and its findings.
@@ -184,11 +164,7 @@ fn in_detail(vm: &VmFindings) -> String {
     if let (Some(found), Some(scaling)) = (&vm.found, &vm.scaling) {
         text += "  What Proxmox VE can change while the guest runs:\n";
         for (method, can) in found.can.methods() {
-            text += &format!(
-                "    {:<12}  {}\n",
-                method.label(),
-                capability(method, can, scaling)
-            );
+            text += &format!("    {:<12}  {}\n", method.label(), capability(method, can, scaling));
         }
         text.extend(found.hints.iter().map(|hint| format!("  note {hint}\n")));
     }
@@ -201,19 +177,11 @@ fn in_detail(vm: &VmFindings) -> String {
 /// The capability of a method on this node and with these settings.
 fn capability(method: Method, can: &Capability, scaling: &Scaling) -> String {
     if can.obstacle().is_none() && !scaling.uses(method) {
-        return format!(
-            "possible, but {}.method does not choose it",
-            method.resource().key()
-        );
+        return format!("possible, but {}.method does not choose it", method.resource().key());
     }
     let mut can = can.clone();
-    if let (
-        Capability::Now {
-            most: Amount::Memory(most),
-            ..
-        },
-        Some(all),
-    ) = (&mut can, scaling.node_memory)
+    if let (Capability::Now { most: Amount::Memory(most), .. }, Some(all)) =
+        (&mut can, scaling.node_memory)
     {
         *most = all.min(*most);
     }
@@ -242,18 +210,12 @@ fn other_guests(vms: &[VmFindings]) -> String {
     let mut text = "\nGuests (details: vm-autoscale doctor VMID)\n".to_owned();
     let clean = vms.iter().filter(|vm| vm.is_clean()).count();
     if clean > 0 {
-        text += &format!(
-            "  PASS no fault found in {clean} of {}\n",
-            counted(vms.len(), "guest")
-        );
+        text += &format!("  PASS no fault found in {clean} of {}\n", counted(vms.len(), "guest"));
     }
     let has_notes = |vm: &&VmFindings| vm.found.iter().any(|found| !found.hints.is_empty());
     let noted: Vec<VmId> = vms.iter().filter(has_notes).map(|vm| vm.vmid).collect();
     if !noted.is_empty() {
-        text += &format!(
-            "  note the details have hints for {}\n",
-            words::ranges(&noted)
-        );
+        text += &format!("  note the details have hints for {}\n", words::ranges(&noted));
     }
     text
 }

@@ -21,11 +21,7 @@ const AT_WORK: Duration = Duration::from_secs(15);
 
 /// Tries to read /etc/pve within the time limit. The command itself reports all faults other than a hanging /etc/pve.
 pub(super) fn check_answers(layout: &Layout) -> Result<(), String> {
-    if answers_within(layout, WITHIN) {
-        Ok(())
-    } else {
-        Err(no_answer(&layout.pve(), WITHIN))
-    }
+    if answers_within(layout, WITHIN) { Ok(()) } else { Err(no_answer(&layout.pve(), WITHIN)) }
 }
 
 /// As [`check_answers`]. A thread then repeats the check, and ends the command with the exit code 1 if /etc/pve or one of
@@ -48,9 +44,7 @@ pub(super) fn check_and_watch(layout: &Layout) -> Result<(), String> {
         std::process::exit(1);
     };
     if let Err(e) = std::thread::Builder::new().spawn(watch) {
-        print_stderr(format_args!(
-            "WARN this command has no time limit for /etc/pve: {e}"
-        ));
+        print_stderr(format_args!("WARN this command has no time limit for /etc/pve: {e}"));
     }
     Ok(())
 }

@@ -94,10 +94,7 @@ fn configured_options(layout: &Layout, vm: &VmState) -> Option<size::Configured>
         let guest = OwnedConfig::read(&files, &node, id).ok()?;
         Some(size::Configured {
             options: guest.configured,
-            overhead: guest
-                .known_preparation(&files)
-                .overhead()
-                .unwrap_or_default(),
+            overhead: guest.known_preparation(&files).overhead().unwrap_or_default(),
         })
     };
     etc_pve::read_with_deadline(layout, read).ok()?
@@ -125,10 +122,7 @@ fn add_earlier_nodes(
     let Some(facts) = facts.ok().flatten().filter(has_moved) else {
         return Earlier::default();
     };
-    let always = TimeRange {
-        from: None,
-        to: None,
-    };
+    let always = TimeRange { from: None, to: None };
     let elsewhere = history::from_other_nodes(vm, always, EVENTS_ELSEWHERE, layout);
     let mut found = elsewhere.events;
     found.retain(|event| matches!(event.kind, EventKind::Changed(_)));
@@ -137,10 +131,7 @@ fn add_earlier_nodes(
     changes.extend(found);
     changes.sort_by_key(|event| event.at);
     changes.drain(..changes.len().saturating_sub(events::CHANGES));
-    Earlier {
-        is_incomplete: elsewhere.is_incomplete,
-        shared,
-    }
+    Earlier { is_incomplete: elsewhere.is_incomplete, shared }
 }
 
 /// The last changes of a VM on this node, oldest first.
@@ -152,11 +143,7 @@ pub(super) fn changes_of(layout: &Layout, vm: &VmState) -> io::Result<Vec<Event>
         history: Option<String>,
     }
     let path = format!("guests/{}/{}", vm.kind.key(), vm.vmid);
-    if let Some(RecentChanges {
-        changes,
-        history: None,
-    }) = agent::read(layout, &path)
-    {
+    if let Some(RecentChanges { changes, history: None }) = agent::read(layout, &path) {
         return Ok(changes);
     }
     let is_change = |kind: &EventKind| matches!(kind, EventKind::Changed(_));
@@ -190,10 +177,7 @@ fn text_with(
         _ => true,
     });
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
-    lines.push(format!(
-        "{} {} ({}) on {}, decided {age} ago",
-        vm.kind, vm.vmid, vm.name, vm.node
-    ));
+    lines.push(format!("{} {} ({}) on {}, decided {age} ago", vm.kind, vm.vmid, vm.name, vm.node));
     lines.extend(size::lines(vm, configured, changes));
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
@@ -238,10 +222,7 @@ fn text_with(
         lines.remove(first_change);
     }
     // Some words come from guests and their users. Without control characters they cannot move the cursor.
-    lines
-        .iter()
-        .map(|line| sanitize(line, 1000) + "\n")
-        .collect()
+    lines.iter().map(|line| sanitize(line, 1000) + "\n").collect()
 }
 
 /// One line for each open window, hint and limit that overrides the settings of `vm`.
@@ -250,9 +231,7 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
     for window in &vm.windows {
         let ends = span(window.until.since(now));
         let name = &window.name;
-        lines.push(format!(
-            "The schedule window {name} is open for another {ends}"
-        ));
+        lines.push(format!("The schedule window {name} is open for another {ends}"));
     }
     for hint in &vm.hints {
         let ends = span(hint.until.since(now));
@@ -271,11 +250,7 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
     let limits = |by: &Actor, limits: String| format!("Limits by {by}: {limits}");
     let (cpu, memory) = (&vm.limits.cpu, &vm.limits.memory);
     lines.extend(cpu.as_ref().map(|cpu| limits(&cpu.by, cpu.to_string())));
-    lines.extend(
-        memory
-            .as_ref()
-            .map(|memory| limits(&memory.by, memory.to_string())),
-    );
+    lines.extend(memory.as_ref().map(|memory| limits(&memory.by, memory.to_string())));
     lines
 }
 
@@ -293,10 +268,9 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
         None => {}
     }
     let decision = match (state.target, state.recommended) {
-        (Some(target), _) => format!(
-            "change to {target}: {}",
-            words::reason_text(vm.kind, state, now)
-        ),
+        (Some(target), _) => {
+            format!("change to {target}: {}", words::reason_text(vm.kind, state, now))
+        }
         _ => words::reason_text(vm.kind, state, now),
     };
     let mut lines = vec![
@@ -315,10 +289,7 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
     for bound in state.bounds.iter().filter(|bound| bound.overrules) {
         lines.push(format!("  rule       {bound}"));
     }
-    let outlook = state
-        .outlook
-        .as_ref()
-        .filter(|_| state.recommended.is_some());
+    let outlook = state.outlook.as_ref().filter(|_| state.recommended.is_some());
     let range = |outlook: &Outlook| {
         sufficient_sizes(vm.kind, outlook.lower, outlook.upper, state.is_first_step())
     };
@@ -347,14 +318,8 @@ fn is_relevant_minimum(vm: &VmState, min: Amount) -> bool {
 /// The general rule for each resource.
 fn rules(vm: &VmState) -> String {
     let paragraph = |state: &ResourceState| {
-        let adaptive = state
-            .outlook
-            .as_ref()
-            .and_then(|next| next.window.zip(next.patience));
-        let rule = match (
-            cache_rule(&state.reason).or(resting_rule(&state.reason)),
-            adaptive,
-        ) {
+        let adaptive = state.outlook.as_ref().and_then(|next| next.window.zip(next.patience));
+        let rule = match (cache_rule(&state.reason).or(resting_rule(&state.reason)), adaptive) {
             (Some(rule), _) => rule.to_owned(),
             (None, Some((window, patience))) => adaptive_rule(state.resource, window, patience),
             (None, None) if state.wanted.is_none() => {

@@ -70,11 +70,7 @@ fn vm(number: u32, name: &str) -> VmState {
         hints: Vec::new(),
         starved: Vec::new(),
         cpu: resource(Resource::Cpu, Method::Vcpus, [0.4, 2.0, 1.0, 8.0]),
-        memory: resource(
-            Resource::Memory,
-            Method::Balloon,
-            [1434.0, 4096.0, 1024.0, 16384.0],
-        ),
+        memory: resource(Resource::Memory, Method::Balloon, [1434.0, 4096.0, 1024.0, 16384.0]),
     }
 }
 
@@ -87,9 +83,7 @@ pub(super) fn done(vm: &VmState, outcome: Outcome, seconds: u64) -> ChangeResult
             method: Method::Vcpus,
             from: Resource::Cpu.amount(1.0),
             to: Resource::Cpu.amount(4.0),
-            reason: Reason::NeedsMore {
-                need: Resource::Cpu.amount(3.2),
-            },
+            reason: Reason::NeedsMore { need: Resource::Cpu.amount(3.2) },
         },
         outcome,
         now: Reading::known(Resource::Cpu.amount(4.0), ago(seconds), Source::Qemu),
@@ -106,9 +100,7 @@ pub(super) fn state() -> State {
     grows.cpu.allocation = Reading::known(Resource::Cpu.amount(4.0), ago(1), Source::Qemu);
     grows.cpu.wanted = Some(Resource::Cpu.amount(6.0));
     grows.cpu.target = Some(Resource::Cpu.amount(6.0));
-    grows.cpu.reason = Reason::NeedsMore {
-        need: Resource::Cpu.amount(3.6),
-    };
+    grows.cpu.reason = Reason::NeedsMore { need: Resource::Cpu.amount(3.6) };
     grows.cpu.last = Some(done(&grows, Outcome::Applied, 300));
     let mut full = vm(103, "build-runner-with-a-long-name");
     full.memory.need = Reading::known(Resource::Memory.amount(15872.0), ago(2), Source::Guest);
@@ -124,23 +116,17 @@ pub(super) fn state() -> State {
     waits.cpu.reason = Reason::NotAutomatic {
         mode: Mode::Recommend,
         to: Resource::Cpu.amount(4.0),
-        why: Box::new(Reason::Saturated {
-            usage: Resource::Cpu.amount(2.0),
-        }),
+        why: Box::new(Reason::Saturated { usage: Resource::Cpu.amount(2.0) }),
     };
     let mut refused = vm(105, "legacy");
     refused.cpu.method = Some(Method::Cpulimit);
     refused.cpu.last = Some(done(&refused, Outcome::Refused("no".to_owned().into()), 40));
-    refused.cpu.reason = Reason::CoolingDown {
-        until: NOW + Duration::from_secs(20),
-    };
+    refused.cpu.reason = Reason::CoolingDown { until: NOW + Duration::from_secs(20) };
     let mut silent = vm(106, "windows");
     let why = "the balloon driver does not answer";
     silent.memory.need = Reading::unknown(why);
     silent.memory.wanted = None;
-    silent.memory.reason = Reason::Unmeasured {
-        why: Missing::Text(why.to_owned()),
-    };
+    silent.memory.reason = Reason::Unmeasured { why: Missing::Text(why.to_owned()) };
     let mut vms = vec![calm, grows, full, waits, refused, silent];
     for vm in &mut vms {
         vm.cpu.why = vm.cpu.reason.to_string();

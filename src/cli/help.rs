@@ -9,17 +9,7 @@ use vm_autoscale_model::present::CONFIG_FILE;
 
 /// The headings of the help with their commands. A command that only a service or a package's script runs is in no group.
 const GROUPS: [(&str, &[&str]); 2] = [
-    (
-        "Scale guests",
-        &[
-            "report",
-            "check-config",
-            "manage",
-            "pause",
-            "resume",
-            "release",
-        ],
-    ),
+    ("Scale guests", &["report", "check-config", "manage", "pause", "resume", "release"]),
     ("Find out why", &["status", "explain", "history", "doctor"]),
 ];
 
@@ -28,10 +18,7 @@ const RARE_GROUPS: [(&str, &[&str]); 4] = [
     ("Find the right sizes", &["rightsize", "trends"]),
     ("Plan and bill", &["backtest", "ledger"]),
     ("Set up", &["prepare", "notify-test", "import-config"]),
-    (
-        "For special cases",
-        &["top", "limits", "hint", "apply", "make-room"],
-    ),
+    ("For special cases", &["top", "limits", "hint", "apply", "make-room"]),
 ];
 
 /// The options that `--help` shows and `-h` does not, in every command that has them.
@@ -61,10 +48,7 @@ pub(super) fn arranged(program: Command) -> Command {
     let width = names.map(|name| name.len()).max().unwrap_or(0);
     let group = |(heading, names): (&str, &[&str])| {
         let mut text = format!("{header}{heading}:{header:#}");
-        for command in names
-            .iter()
-            .filter_map(|name| program.find_subcommand(name))
-        {
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             let name = command.get_name();
             let about = command.get_about().cloned().unwrap_or_default();
             let indent = " ".repeat(width + 4);
@@ -113,13 +97,9 @@ mod tests {
         let mut program = command();
         let help = program.render_long_help().to_string();
         let visible = program.get_subcommands().filter(|it| !it.is_hide_set());
-        let unlisted = visible
-            .map(Command::get_name)
-            .filter(|name| !help.contains(&format!("\n  {name} ")));
-        assert_eq!(
-            Vec::from_iter(unlisted),
-            ["run", "metrics", "web", "completions", "help"]
-        );
+        let unlisted =
+            visible.map(Command::get_name).filter(|name| !help.contains(&format!("\n  {name} ")));
+        assert_eq!(Vec::from_iter(unlisted), ["run", "metrics", "web", "completions", "help"]);
         assert!(help.lines().all(|line| line.len() <= 100), "{help}");
         insta::assert_snapshot!(program.render_help());
     }

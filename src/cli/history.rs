@@ -102,9 +102,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if !events.is_empty() {
         // On standard error, so that programs can parse standard output.
         let more = args.last.max(1).saturating_mul(10);
-        print_stderr(format_args!(
-            "earlier events are not shown; to see more: --last {more}"
-        ));
+        print_stderr(format_args!("earlier events are not shown; to see more: --last {more}"));
     }
     Ok(shown.or_attention(elsewhere.is_incomplete))
 }
@@ -126,11 +124,7 @@ pub(super) fn from_other_nodes(
         return found;
     };
     members.nodes.remove(&members.nodename);
-    let mut words = vec![
-        "history".to_owned(),
-        vm.to_string(),
-        format!("--last={last}"),
-    ];
+    let mut words = vec!["history".to_owned(), vm.to_string(), format!("--last={last}")];
     for (name, end) in [("from", range.from), ("to", range.to)] {
         words.extend(end.map(|end| format!("--{name}={}", end.rfc3339())));
     }
@@ -172,9 +166,7 @@ pub(super) fn from_other_nodes(
 
 /// The wanted events from the daemon, and one more if there are earlier ones.
 fn from_agent(args: &Args, range: TimeRange, layout: &Layout) -> Option<Vec<Event>> {
-    let last = u64::try_from(args.last)
-        .ok()
-        .filter(|last| *last < MOST_EVENTS)?;
+    let last = u64::try_from(args.last).ok().filter(|last| *last < MOST_EVENTS)?;
     let mut route = format!("events?last={}", last + 1);
     for (name, end) in [("from", range.from), ("to", range.to)] {
         route.extend(end.map(|end| format!("&{name}={}", end.rfc3339())));
@@ -201,8 +193,7 @@ fn from_files(args: &Args, range: TimeRange, layout: &Layout) -> Result<Vec<Even
         ));
     }
     events.retain(|event| {
-        args.vm
-            .is_none_or(|vm| event.vm.as_ref().is_some_and(|of| of.id == vm))
+        args.vm.is_none_or(|vm| event.vm.as_ref().is_some_and(|of| of.id == vm))
             && range.contains(event.at)
     });
     Ok(events)
@@ -216,11 +207,8 @@ fn text(events: &[Event], with_nodes: bool) -> String {
     let names = events.iter().map(|event| event.node.as_str().len());
     let width = names.max().unwrap_or(0);
     let line = |event: &Event| {
-        let node = if with_nodes {
-            format!("{:<width$}  ", event.node.as_str())
-        } else {
-            String::new()
-        };
+        let node =
+            if with_nodes { format!("{:<width$}  ", event.node.as_str()) } else { String::new() };
         format!("{}  {node}{:<7}  {event}\n", event.at, event.severity())
     };
     events.iter().map(line).collect()

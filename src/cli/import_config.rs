@@ -61,10 +61,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> anyhow:
     let import = convert(args, layout)?;
     write_files(args, &import)?;
     print_report(args, &import, format)?;
-    let left_out = import
-        .lines
-        .iter()
-        .any(|line| line.result == LineResult::LeftOut);
+    let left_out = import.lines.iter().any(|line| line.result == LineResult::LeftOut);
     Ok(Exit::Done.or_attention(left_out))
 }
 
@@ -94,11 +91,7 @@ fn convert(args: &Args, layout: &Layout) -> anyhow::Result<Import> {
 fn containers(layout: &Layout, node: &NodeName) -> Option<Vec<VmId>> {
     let guests = VmList::read(layout).ok()?.guests.into_iter();
     let here = |guest: &Guest| guest.kind == Some(GuestKind::Lxc) && guest.node == *node;
-    Some(
-        guests
-            .filter_map(|(id, guest)| here(&guest).then_some(id))
-            .collect(),
-    )
+    Some(guests.filter_map(|(id, guest)| here(&guest).then_some(id)).collect())
 }
 
 /// Writes the secrets, and then the configuration that names their files. Without `--output`, prints the
@@ -106,21 +99,14 @@ fn containers(layout: &Layout, node: &NodeName) -> Option<Vec<VmId>> {
 fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
     let secrets = import.secrets.iter().filter(|_| args.writes_secrets());
     let secrets = secrets.map(|file| (file.path.as_path(), file.secret.expose(), 0o600));
-    let output = args
-        .output
-        .iter()
-        .map(|file| (file.as_path(), import.text.as_str(), 0o640));
+    let output = args.output.iter().map(|file| (file.as_path(), import.text.as_str(), 0o640));
     let files: Vec<_> = secrets.chain(output).collect();
     // Check all paths first, so that nothing is written if one of the files exists.
     if let Some((path, ..)) = files.iter().find(|(path, ..)| !args.force && path.exists()) {
         anyhow::bail!("{} exists; --force replaces it", path.display());
     }
     for (path, content, mode) in files {
-        let how = WriteOptions {
-            mode: Some(mode),
-            to_disk: true,
-            replace: args.force,
-        };
+        let how = WriteOptions { mode: Some(mode), to_disk: true, replace: args.force };
         write_atomic(path, content.as_bytes(), how)
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))?;
     }
@@ -134,11 +120,7 @@ fn print_report(args: &Args, import: &Import, format: OutputFormat) -> io::Resul
     let report = ImportReport {
         old: &args.old,
         output: args.output.as_deref(),
-        secrets: import
-            .secrets
-            .iter()
-            .map(|file| file.path.as_path())
-            .collect(),
+        secrets: import.secrets.iter().map(|file| file.path.as_path()).collect(),
         secrets_written: args.writes_secrets() && !import.secrets.is_empty(),
         lines: &import.lines,
     };

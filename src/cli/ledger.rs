@@ -136,19 +136,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             None => Vec::new(),
         };
         events.retain(|event| day(event.at).is_some_and(|day| period.has(day)));
-        let whole = WithHints {
-            ledger: &ledger,
-            hints: events::with_texts(&events),
-        };
-        show(format, &whole, || {
-            text::bill(&ledger, args.by, vm.is_some()) + &text::hints(&events)
-        })
+        let whole = WithHints { ledger: &ledger, hints: events::with_texts(&events) };
+        show(format, &whole, || text::bill(&ledger, args.by, vm.is_some()) + &text::hints(&events))
     };
-    Ok(if uncovered.is_empty() {
-        shown.or_attention(ledger.has_lost_time())
-    } else {
-        Exit::Failed
-    })
+    Ok(if uncovered.is_empty() { shown.or_attention(ledger.has_lost_time()) } else { Exit::Failed })
 }
 
 fn back_up(file: &Path, to: &Path) -> CommandResult {
@@ -163,11 +154,8 @@ fn add_other_nodes(ledger: &mut Ledger, vm: Option<VmId>, layout: &Layout) -> Re
     let root = layout.clone();
     let mut nodes = etc_pve::with_deadline(move || Members::read(&root))??.nodes;
     nodes.remove(&ledger.node);
-    let (from, to, vm) = (
-        ledger.from.to_string(),
-        ledger.to.to_string(),
-        vm.map(|vm| vm.to_string()),
-    );
+    let (from, to, vm) =
+        (ledger.from.to_string(), ledger.to.to_string(), vm.map(|vm| vm.to_string()));
     let mut words = vec!["ledger", "--any-vmid", "--from", &from, "--to", &to];
     words.extend(vm.as_deref());
     for (node, answer) in block_on(ssh::ask_nodes::<Ledger>(
@@ -193,15 +181,9 @@ fn keep_selected(
         (guest.name, guest.member.pool) = (&line.name, line.pool.clone());
         pattern.matches(&guest)
     };
-    ledger.retain(|line| {
-        args.selection
-            .patterns()
-            .any(|pattern| selects(pattern, line))
-    });
+    ledger.retain(|line| args.selection.patterns().any(|pattern| selects(pattern, line)));
     let mut selected = args.selection.resolve(layout)?;
-    selected
-        .unmatched
-        .retain(|pattern| !ledger.lines.iter().any(|line| selects(pattern, line)));
+    selected.unmatched.retain(|pattern| !ledger.lines.iter().any(|line| selects(pattern, line)));
     selected.unreadable.clear();
     let elsewhere = std::mem::take(&mut selected.elsewhere);
     let elsewhere = elsewhere.iter().filter(|_| !args.cluster);

@@ -52,23 +52,13 @@ pub(super) struct Args {
 }
 
 /// The arguments that set a limit.
-pub(super) const ARGUMENTS: [&str; 6] = [
-    "cpu",
-    "memory",
-    "min_cpu",
-    "max_cpu",
-    "min_memory",
-    "max_memory",
-];
+pub(super) const ARGUMENTS: [&str; 6] =
+    ["cpu", "memory", "min_cpu", "max_cpu", "min_memory", "max_memory"];
 
 impl Args {
     /// The message about a minimum above its maximum.
     pub(super) fn contradiction(&self) -> Option<String> {
-        let cpu = reversed(
-            "cpu",
-            self.min_cpu.map(Bound::Size),
-            self.max_cpu.map(Bound::Size),
-        );
+        let cpu = reversed("cpu", self.min_cpu.map(Bound::Size), self.max_cpu.map(Bound::Size));
         cpu.or(reversed(
             "memory",
             self.min_memory.map(Bound::Size),
@@ -85,9 +75,7 @@ pub(super) fn reversed<T: Scalar + Copy + Ord>(
 ) -> Option<String> {
     let (min, max) = min.zip(max).filter(|(min, max)| min.is_above(*max))?;
     let (min, max) = (min.show(), max.show());
-    Some(format!(
-        "--min-{resource} {min} is above --max-{resource} {max}; nothing was changed"
-    ))
+    Some(format!("--min-{resource} {min} is above --max-{resource} {max}; nothing was changed"))
 }
 
 /// The limits of one resource, from its `--min-…` and `--max-…`; `None` without either. The agent replaces both ends, so an
@@ -125,9 +113,8 @@ pub(super) fn limits<T: Scalar>(text: &str) -> Result<RequestedLimits<T>, String
         "" => Ok(None),
         text => size(text).map(Some),
     };
-    let (min, max) = text
-        .split_once("..")
-        .ok_or_else(|| "expected MIN..MAX, MIN.. or ..MAX".to_owned())?;
+    let (min, max) =
+        text.split_once("..").ok_or_else(|| "expected MIN..MAX, MIN.. or ..MAX".to_owned())?;
     let (min, max) = (end(min)?, end(max)?);
     Ok(RequestedLimits { min, max })
 }
@@ -135,12 +122,9 @@ pub(super) fn limits<T: Scalar>(text: &str) -> Result<RequestedLimits<T>, String
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let path = agent::path(layout, args.vm, "limits");
     let stored = || agent::send_command::<LimitsSet>(layout, Method::GET, &path, json!({}));
-    let cpu = from_ends(args.min_cpu, args.max_cpu, || {
-        Ok(stored()?.limits.cpu.map(ends))
-    })?;
-    let memory = from_ends(args.min_memory, args.max_memory, || {
-        Ok(stored()?.limits.memory.map(ends))
-    })?;
+    let cpu = from_ends(args.min_cpu, args.max_cpu, || Ok(stored()?.limits.cpu.map(ends)))?;
+    let memory =
+        from_ends(args.min_memory, args.max_memory, || Ok(stored()?.limits.memory.map(ends)))?;
     let (cpu, memory) = (cpu.or(args.cpu), memory.or(args.memory));
     let (method, fields) = match (args.remove, cpu, memory) {
         (true, ..) => (Method::DELETE, json!({})),
@@ -185,9 +169,7 @@ fn allowed<T: Copy + Into<Amount>>(allowed: &AllowedLimits<T>, key: &str) -> Vec
     let line = |word: &str, range: Option<Span<T>>| {
         let Span { least, most } = range?;
         let [least, most]: [Amount; 2] = [least.into(), most.into()];
-        Some(format!(
-            "Users can set {key}.{word} from {least} to {most}."
-        ))
+        Some(format!("Users can set {key}.{word} from {least} to {most}."))
     };
     let lines = [line("min", allowed.min), line("max", allowed.max)];
     lines.into_iter().flatten().collect()

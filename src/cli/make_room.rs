@@ -103,14 +103,9 @@ fn wait_for_memory(layout: &Layout) -> Result<(State, Mib), Failure> {
 
 fn text(MakeRoomResult { held, lacks }: &MakeRoomResult, state: &State) -> String {
     let (memory, left) = (held.memory, span(held.until.since(clock::now())));
-    let purpose = held
-        .vmid
-        .map_or("the next start".to_owned(), |vm| format!("guest {vm}"));
+    let purpose = held.vmid.map_or("the next start".to_owned(), |vm| format!("guest {vm}"));
     let (place, node) = if other_nodes::is_relayed() {
-        (
-            format!(" on {}", state.node),
-            format!("Node {}", state.node),
-        )
+        (format!(" on {}", state.node), format!("Node {}", state.node))
     } else {
         (String::new(), "The node".to_owned())
     };

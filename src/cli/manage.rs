@@ -73,10 +73,7 @@ impl Args {
 
     /// The minimum and the maximum of the memory, whichever options have them.
     fn memory_limits(&self) -> [Option<WrittenLimit<Mib>>; 2] {
-        self.memory
-            .map_or([self.min_memory, self.max_memory], |range| {
-                [range.min, range.max]
-            })
+        self.memory.map_or([self.min_memory, self.max_memory], |range| [range.min, range.max])
     }
 }
 
@@ -104,10 +101,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         );
     }
 
-    let mut result = ManagedGuests {
-        guests: Vec::new(),
-        failures,
-    };
+    let mut result = ManagedGuests { guests: Vec::new(), failures };
     let is_alone = may_ask(args);
     // Each `qm set` takes about a second, so the lines show the progress.
     let print = |guest: &SelectedGuest, result: &Result<_, Failure>| {
@@ -120,18 +114,12 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     for (guest, managed) in selected.here.iter().zip(results) {
         match managed {
             Ok(managed) => result.guests.push(managed),
-            Err(failure) => result
-                .failures
-                .push(format!("{guest}: {}", failure.message)),
+            Err(failure) => result.failures.push(format!("{guest}: {}", failure.message)),
         }
     }
     result.failures.iter().for_each(print_stderr);
     let shown = show(format, &result, || text::summary(&result));
-    Ok(if result.failures.is_empty() {
-        shown
-    } else {
-        Exit::Failed
-    })
+    Ok(if result.failures.is_empty() { shown } else { Exit::Failed })
 }
 
 /// Whether the command sets a maximum, and can ask before one that is too low.
@@ -193,15 +181,11 @@ fn confirm_maximums(
     guest: &SelectedGuest,
     preview: &Managed,
 ) -> Result<(), Failure> {
-    for range in preview
-        .reach
-        .ranges
-        .iter()
-        .filter(|range| range.hindrance == Some(Hindrance::MaxBelowSize))
+    for range in
+        preview.reach.ranges.iter().filter(|range| range.hindrance == Some(Hindrance::MaxBelowSize))
     {
-        let mut needs = block_on(measure(layout, &guest.node, &[guest.id]))?
-            .into_values()
-            .flatten();
+        let mut needs =
+            block_on(measure(layout, &guest.node, &[guest.id]))?.into_values().flatten();
         let Some(need) =
             needs.find(|need| need.resource() == range.resource && need.value() > range.max)
         else {
@@ -252,8 +236,7 @@ pub(super) fn why_unmanaged(layout: &Layout, vm: VmId) -> String {
         }
         unknown_profile(&settings, &config.tags).map(|tag| format!("{advice}; {tag}"))
     };
-    let found = etc_pve::check_answers(layout)
-        .ok()
-        .and_then(|()| etc_pve::with_deadline(read).ok()?);
+    let found =
+        etc_pve::check_answers(layout).ok().and_then(|()| etc_pve::with_deadline(read).ok()?);
     found.unwrap_or(opt_in)
 }

@@ -102,19 +102,13 @@ struct Failure {
 impl Failure {
     /// The command did not fail, but an admin must act.
     fn attention(message: impl Into<String>) -> Self {
-        Self {
-            message: message.into(),
-            exit: Exit::Attention,
-        }
+        Self { message: message.into(), exit: Exit::Attention }
     }
 }
 
 impl<E: std::fmt::Display> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self {
-            message: format!("{error:#}"),
-            exit: Exit::Failed,
-        }
+        Self { message: format!("{error:#}"), exit: Exit::Failed }
     }
 }
 
@@ -140,12 +134,7 @@ impl From<Exit> for ExitCode {
 
 /// Scales the CPU and memory of running Proxmox VE guests to what they need.
 #[derive(Debug, Parser)]
-#[command(
-    name = "vm-autoscale",
-    version,
-    max_term_width = 100,
-    propagate_version = true
-)]
+#[command(name = "vm-autoscale", version, max_term_width = 100, propagate_version = true)]
 struct Cli {
     /// Use DIR as the root of every system path: for a simulated node or a rescue system
     #[arg(
@@ -358,10 +347,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return fail(why).into();
     }
 
-    let needs_root = !matches!(
-        cli.command,
-        Command::Web(_) | Command::Completions(_) | Command::Complete(_)
-    );
+    let needs_root =
+        !matches!(cli.command, Command::Web(_) | Command::Completions(_) | Command::Complete(_));
     let exit = match cli.command {
         Command::Run(args) => run::run(args, layout.clone(), cli.output_format),
         Command::Status(args) => status::run(&args, &layout, cli.output_format).into(),
@@ -388,9 +375,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::CheckConfig(args) => {
             check_config::command(&args, &layout, cli.output_format).into()
         }
-        Command::ImportConfig(args) => import_config::run(&args, &layout, cli.output_format)
-            .map_err(Failure::from)
-            .into(),
+        Command::ImportConfig(args) => {
+            import_config::run(&args, &layout, cli.output_format).map_err(Failure::from).into()
+        }
         Command::NotifyTest(args) => notify_test::run(&args, &layout, cli.output_format).into(),
         Command::Completions(args) => completions::run(&args),
         Command::Complete(request) => completions::answer(request),

@@ -47,14 +47,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         block_on(notify::test(&settings, only, &node))??
     };
     let tested = answers.into_iter();
-    let tested: Vec<ChannelResult> = tested
-        .map(|(channel, answer)| ChannelResult { channel, answer })
-        .collect();
+    let tested: Vec<ChannelResult> =
+        tested.map(|(channel, answer)| ChannelResult { channel, answer }).collect();
     let shown = show(format, &tested, || tested.iter().map(line).collect());
-    if tested
-        .iter()
-        .all(|test| test.answer == SendResult::Delivered)
-    {
+    if tested.iter().all(|test| test.answer == SendResult::Delivered) {
         Ok(shown)
     } else {
         Ok(Exit::Failed)

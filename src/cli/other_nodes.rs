@@ -83,11 +83,7 @@ pub(super) fn serve(layout: &Layout) -> ExitCode {
     // The process that prints the text removes the colours if its output is no terminal.
     anstream::ColorChoice::Always.write_global();
     let program: [OsString; 3] = ["vm-autoscale".into(), "--root".into(), layout.root().into()];
-    super::main(
-        program
-            .into_iter()
-            .chain(request.words.iter().map(OsString::from)),
-    )
+    super::main(program.into_iter().chain(request.words.iter().map(OsString::from)))
 }
 
 /// A command that can be passed on.
@@ -137,12 +133,7 @@ impl<'a> Order<'a> {
             "make-room" => Guests::One(super::make_room::guest(args)?),
             _ => (args.get_one::<VmId>("vm").copied()).map_or(Guests::All, Guests::One),
         };
-        Some(Self {
-            name,
-            args,
-            guests,
-            changes,
-        })
+        Some(Self { name, args, guests, changes })
     }
 
     /// The part of a node with `guests`. Without guests, the command keeps its `--all`.
@@ -154,10 +145,7 @@ impl<'a> Order<'a> {
         if let (Guests::Selected(_), [only]) = (&self.guests, guests) {
             words.push(only.to_string());
         }
-        Request {
-            words,
-            columns: table::width_of_terminal(),
-        }
+        Request { words, columns: table::width_of_terminal() }
     }
 
     fn time_limit(&self, guests: usize) -> Duration {
@@ -216,13 +204,7 @@ fn for_one(
         return None;
     }
     let request = order.request(format, &[vm]);
-    let asked = run(
-        layout.clone(),
-        members,
-        node.clone(),
-        request,
-        order.time_limit(1),
-    );
+    let asked = run(layout.clone(), members, node.clone(), request, order.time_limit(1));
     Some(match block_on(asked) {
         Ok(Ok(answer)) => Ok(answers::print_whole(&node, &answer)),
         Ok(Err(none)) => Err(order.unanswered(&node, &none).into()),
@@ -321,13 +303,7 @@ fn run_all(
     }
     block_on(async {
         let start = |(node, request, within): (NodeName, Request, Duration)| {
-            let asked = run(
-                layout.clone(),
-                members.clone(),
-                node.clone(),
-                request,
-                within,
-            );
+            let asked = run(layout.clone(), members.clone(), node.clone(), request, within);
             (node, tokio::spawn(asked))
         };
         for (node, running) in Vec::from_iter(parts.into_iter().map(start)) {
@@ -398,21 +374,9 @@ mod tests {
                 true,
             ),
             (
-                &[
-                    "manage",
-                    "201",
-                    "--max-cpu=200%",
-                    "--min-cpu=2",
-                    "--max-memory=8GiB",
-                ],
+                &["manage", "201", "--max-cpu=200%", "--min-cpu=2", "--max-memory=8GiB"],
                 &[201],
-                &[
-                    "manage",
-                    "--min-cpu=2",
-                    "--max-cpu=200%",
-                    "--max-memory=8GiB",
-                    "201",
-                ],
+                &["manage", "--min-cpu=2", "--max-cpu=200%", "--max-memory=8GiB", "201"],
                 true,
             ),
             (
@@ -434,12 +398,7 @@ mod tests {
                 &["prepare", "--yes", "201", "201"],
                 true,
             ),
-            (
-                &["prepare", "--all", "--cluster"],
-                &[],
-                &["prepare", "--all"],
-                false,
-            ),
+            (&["prepare", "--all", "--cluster"], &[], &["prepare", "--all"], false),
             (&["doctor", "--cluster"], &[], &["doctor"], false),
             (
                 &["history", "201", "--samples", "--from", "2026-12-30 03:00"],
@@ -458,10 +417,7 @@ mod tests {
     #[test]
     fn only_a_stopped_guest_of_an_online_node_gets_its_memory_there() {
         let recorded = |name: &str| {
-            let directory = concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/data/recordings/bad-days"
-            );
+            let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/recordings/bad-days");
             std::fs::read_to_string(format!("{directory}/cluster-{name}.txt")).unwrap()
         };
         let root = tempfile::tempdir().unwrap();

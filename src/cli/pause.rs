@@ -18,12 +18,7 @@ pub(super) struct Args {
     #[arg(long)]
     cluster: bool,
     /// The reason, which `status` and the history show
-    #[arg(
-        long,
-        value_name = "TEXT",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
     /// Run without the agent, and fail if it runs
     #[arg(long)]
@@ -64,15 +59,10 @@ pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> Comma
 
 /// The lines about the guests of this node from which the agent has reclaimed memory; none if the agent does not run.
 fn below_their_size(layout: &Layout) -> String {
-    let guests = read_state(layout)
-        .map(|state| state.vms)
-        .unwrap_or_default();
+    let guests = read_state(layout).map(|state| state.vms).unwrap_or_default();
     let line = |vm: &VmState| {
         let (has, size) = (vm.memory.allocation.get()?, vm.configured_memory?);
-        Some(format!(
-            "  {} {} ({}) has {has} of its {size}\n",
-            vm.kind, vm.vmid, vm.name
-        ))
+        Some(format!("  {} {} ({}) has {has} of its {size}\n", vm.kind, vm.vmid, vm.name))
     };
     let lines: String = guests.iter().filter_map(line).collect();
     if lines.is_empty() {
@@ -115,11 +105,7 @@ fn text(resumed: &Resumed, scope: PauseScope) -> String {
 }
 
 fn scope(cluster: bool) -> PauseScope {
-    if cluster {
-        PauseScope::Cluster
-    } else {
-        PauseScope::Node
-    }
+    if cluster { PauseScope::Cluster } else { PauseScope::Node }
 }
 
 /// The name of the paused scope, and the command that ends the pause.

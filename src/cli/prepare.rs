@@ -66,10 +66,7 @@ impl Args {
     }
 
     fn flags(&self) -> Flags {
-        Flags {
-            yes: self.yes,
-            terraform: self.terraform,
-        }
+        Flags { yes: self.yes, terraform: self.terraform }
     }
 }
 
@@ -107,9 +104,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
     failures.iter().for_each(print_stderr);
     let result = PreparedGuests { guests, failures };
-    let shown = show(format, &result, || {
-        text::of_many(args, &selected.here, &result)
-    });
+    let shown = show(format, &result, || text::of_many(args, &selected.here, &result));
     Ok(if result.failures.is_empty() {
         shown.or_attention(result.guests.iter().any(|it| needs_attention(args, it)))
     } else {
@@ -147,9 +142,7 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
     let order = order(args, guest);
     if args.offline {
         let lock = NodeLock::take(layout)?;
-        return Ok(block_on(offline::prepare(
-            &lock, layout, order, args.undo,
-        ))??);
+        return Ok(block_on(offline::prepare(&lock, layout, order, args.undo))??);
     }
     let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
     let fields = json!({ "undo": args.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });

@@ -32,9 +32,7 @@ pub(super) fn write(
     text: impl FnOnce() -> String,
 ) -> io::Result<()> {
     let mut out = anstream::stdout().lock();
-    format.print(&mut out, data, |out| {
-        out.write_all(table::for_terminal(&text()).as_bytes())
-    })?;
+    format.print(&mut out, data, |out| out.write_all(table::for_terminal(&text()).as_bytes()))?;
     out.flush()
 }
 

@@ -20,12 +20,7 @@ pub(super) struct Progress {
 impl Progress {
     /// The progress of `all` items; `what` names one of them.
     pub(super) fn new(all: usize, what: &'static str) -> Self {
-        Self {
-            started: Instant::now(),
-            all,
-            what,
-            shown: AtomicUsize::new(0),
-        }
+        Self { started: Instant::now(), all, what, shown: AtomicUsize::new(0) }
     }
 
     /// Shows the number of finished items. Threads may report their numbers out of order.

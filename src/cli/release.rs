@@ -115,9 +115,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if args.list_reduced {
         let node = vm_autoscale_pve::node_name(layout)?;
         let reduced = Vec::from_iter(block_on(offline::reduced_vms(layout, &node))??.into_keys());
-        return Ok(show(format, &reduced, || {
-            reduced.iter().map(|vm| format!("{vm}\n")).collect()
-        }));
+        return Ok(show(format, &reduced, || reduced.iter().map(|vm| format!("{vm}\n")).collect()));
     }
     let _log = args.offline.then(|| logging::to_journal(layout));
     let lock = args.offline.then(|| NodeLock::take(layout)).transpose()?;
@@ -201,10 +199,7 @@ impl Summary {
         text += ".\n";
         let warned = self.released().filter(|it| !it.attention.is_empty());
         for (state, guests) in [
-            (
-                "Released with a warning",
-                &Vec::from_iter(warned.map(|it| it.vmid)),
-            ),
+            ("Released with a warning", &Vec::from_iter(warned.map(|it| it.vmid))),
             ("Not released yet", &self.unfinished),
             ("Failed", &self.failed),
         ] {
@@ -256,27 +251,18 @@ fn release_many(
     let to_release = BTreeSet::from_iter(guests.iter().map(|guest| guest.vm));
     if args.undo_prepare {
         let prepared = preparation::prepared_vms(layout, &node)?.into_iter();
-        guests.extend(
-            prepared
-                .filter(|vm| !to_release.contains(vm))
-                .map(|vm| ToRelease {
-                    vm,
-                    kind: GuestKind::Qemu,
-                    node: node.clone(),
-                    is_copy: false,
-                }),
-        );
+        guests.extend(prepared.filter(|vm| !to_release.contains(vm)).map(|vm| ToRelease {
+            vm,
+            kind: GuestKind::Qemu,
+            node: node.clone(),
+            is_copy: false,
+        }));
     }
     let mut summary = Summary::default();
     if !args.selection.all {
         let mut selected = args.selection.resolve(layout)?;
-        let ids = Vec::from_iter(
-            selected
-                .here
-                .iter()
-                .chain(&selected.elsewhere)
-                .map(|guest| guest.id),
-        );
+        let ids =
+            Vec::from_iter(selected.here.iter().chain(&selected.elsewhere).map(|guest| guest.id));
         guests.retain(|guest| ids.contains(&guest.vm));
         summary.unmanaged = ids.len() - guests.len();
         let is_left_out =
@@ -295,27 +281,16 @@ fn release_many(
     let stops_all = args.selection.all && offline.is_none();
     if guests.is_empty() && args.selection.all {
         stop::end(layout);
-        let place = if args.cluster {
-            "the cluster"
-        } else {
-            "this node"
-        };
+        let place = if args.cluster { "the cluster" } else { "this node" };
         let text = format!("no VM of {place} is managed, and no agent has changed one\n");
         let is_restored = restore_khugepaged(layout, format);
         return Ok(show(format, &summary.results, || text).or_attention(!is_restored));
     }
 
-    let release_one = |&ToRelease {
-                           vm,
-                           kind,
-                           node: ref owner,
-                           ..
-                       }: &ToRelease| {
+    let release_one = |&ToRelease { vm, kind, node: ref owner, .. }: &ToRelease| {
         // Only a guest's own node releases it, so a guest of another node needs a request.
         let result = if *owner == node {
-            release(vm, kind, args, offline, layout, || {
-                Ok(!to_release.contains(&vm))
-            })
+            release(vm, kind, args, offline, layout, || Ok(!to_release.contains(&vm)))
         } else {
             request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
         };
@@ -343,10 +318,7 @@ fn release_many(
 
     // An earlier release can have ended meanwhile, and the agent then refuses another.
     let left = LazyCell::new(|| block_on(offline::managed_or_changed(layout)).flatten());
-    let is_released = |vm| {
-        left.as_ref()
-            .is_ok_and(|left| left.iter().all(|it| it.vm != vm))
-    };
+    let is_released = |vm| left.as_ref().is_ok_and(|left| left.iter().all(|it| it.vm != vm));
     for (vm, kind, result) in results {
         match result {
             Ok(Progress::LacksMemory) => {
@@ -364,10 +336,7 @@ fn release_many(
             Err(failure) => {
                 // Without an agent, all guests fail for the same reason.
                 if summary.failed.is_empty() || offline.is_some() || !agent::is_absent(layout) {
-                    print_stderr(format_args!(
-                        "{kind} {vm} is not released: {}",
-                        failure.message
-                    ));
+                    print_stderr(format_args!("{kind} {vm} is not released: {}", failure.message));
                 }
                 summary.failed.push(vm);
             }
@@ -380,11 +349,7 @@ fn release_many(
     summary.await_other_nodes(layout);
     let shown = show(format, &summary.results, || summary.text()).or_attention(needs_attention);
     if !summary.lack_memory.is_empty() {
-        print_stderr(capacity::advice(
-            layout,
-            &summary.lack_memory,
-            offline.is_some(),
-        ));
+        print_stderr(capacity::advice(layout, &summary.lack_memory, offline.is_some()));
     }
     Ok(summary.exit(shown))
 }
@@ -418,11 +383,7 @@ fn request_remote_release(
         let fields = json!({ "vmid": vm, "force": force });
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
-    Ok(GuestResult::Requested {
-        kind,
-        open: true,
-        request,
-    })
+    Ok(GuestResult::Requested { kind, open: true, request })
 }
 
 fn release(
@@ -438,12 +399,7 @@ fn release(
         Some(lock) => {
             block_on(offline::release(lock, layout, vm, kind, force))?.map_err(Failure::from)
         }
-        None => agent::send(
-            layout,
-            Method::POST,
-            &path(kind, vm),
-            json!({ "force": force }),
-        ),
+        None => agent::send(layout, Method::POST, &path(kind, vm), json!({ "force": force })),
     };
     let mut reply = match reply {
         Err(_) if args.undo_prepare && is_only_prepared()? => {
@@ -531,9 +487,7 @@ mod tests {
     #[test]
     fn a_release_without_a_vmid_suggests_all() {
         let words = ["vm-autoscale", "release"];
-        let reported = crate::cli::command()
-            .try_get_matches_from(words)
-            .unwrap_err();
+        let reported = crate::cli::command().try_get_matches_from(words).unwrap_err();
         assert!(reported.to_string().contains("|--all>"), "{reported}");
     }
 }

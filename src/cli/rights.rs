@@ -13,17 +13,9 @@ pub(super) fn remedy(layout: &Layout) -> Option<String> {
         return None;
     }
     let data = layout.data_dir();
-    let files = [
-        layout.state_file(),
-        layout.config_file(),
-        data.join(FILE),
-        data.join(LEDGER_FILE),
-    ];
-    let denied = files
-        .iter()
-        .find(|file| access(*file, AccessFlags::R_OK) == Err(Errno::EACCES))?;
-    Some(format!(
-        "you may not read {}: run this command as root",
-        denied.display()
-    ))
+    let files =
+        [layout.state_file(), layout.config_file(), data.join(FILE), data.join(LEDGER_FILE)];
+    let denied =
+        files.iter().find(|file| access(*file, AccessFlags::R_OK) == Err(Errno::EACCES))?;
+    Some(format!("you may not read {}: run this command as root", denied.display()))
 }

@@ -78,10 +78,7 @@ struct RightsizedGuest {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let selected = args.selection.resolve(layout)?;
-    let mut result = RightsizedGuests {
-        guests: Vec::new(),
-        failures: selected.not_here(),
-    };
+    let mut result = RightsizedGuests { guests: Vec::new(), failures: selected.not_here() };
     let _log = args.offline.then(|| logging::to_journal(layout));
     let needs = if args.undo {
         None
@@ -109,9 +106,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
                 name: guest.name.clone(),
                 need: need.cloned(),
             }),
-            Err(failure) => result
-                .failures
-                .push(format!("{guest}: {}", failure.message)),
+            Err(failure) => result.failures.push(format!("{guest}: {}", failure.message)),
         }
     }
     progress.end();
@@ -142,10 +137,7 @@ fn set_advised(
     if need.excluded {
         let mut set = SizesSet::unchanged(guest.id, guest.kind);
         let why = "select.exclude or the tag no-autoscale excludes it".to_owned();
-        set.left_out.push(LeftOut {
-            resource: Resource::Memory,
-            why,
-        });
+        set.left_out.push(LeftOut { resource: Resource::Memory, why });
         return Ok(set);
     }
     let may_cut = guest.kind == GuestKind::Qemu || args.selection.names(guest);
@@ -154,17 +146,9 @@ fn set_advised(
     let idle = idle.filter(|_| args.idle_cores && may_cut && gains_nothing(&need.cpu));
     let cpu = need.cpu.advised.or(idle);
     let cpu = cpu.map(|cores| Cores::from_f64(cores).ceil());
-    let memory = need
-        .memory
-        .advised
-        .or(lower_limit.clone().and_then(Result::ok));
+    let memory = need.memory.advised.or(lower_limit.clone().and_then(Result::ok));
     let memory = memory.map(Mib::from_f64);
-    let command = |dry_run| Command::Rightsize {
-        vmid: guest.id,
-        cpu,
-        memory,
-        dry_run,
-    };
+    let command = |dry_run| Command::Rightsize { vmid: guest.id, cpu, memory, dry_run };
     let mut set = match (cpu, memory) {
         (None, None) => SizesSet::unchanged(guest.id, guest.kind),
         // Only the daemon knows all memory that is committed, so it also makes the preview.
@@ -186,8 +170,7 @@ fn set_advised(
             ),
             _ => reason_for_no_size(resource, own),
         };
-        set.left_out
-            .extend(why.map(|why| LeftOut { resource, why }));
+        set.left_out.extend(why.map(|why| LeftOut { resource, why }));
     }
     Ok(set)
 }
@@ -234,11 +217,7 @@ fn reason_for_no_size(resource: Resource, need: &ResourceNeed) -> Option<String>
 
 /// A guest with nothing to take back gets no command, and so no event.
 fn undo(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<SizesSet, Failure> {
-    let command = |dry_run| Command::UndoRightsize {
-        vmid: guest.id,
-        resource: None,
-        dry_run,
-    };
+    let command = |dry_run| Command::UndoRightsize { vmid: guest.id, resource: None, dry_run };
     let shown = here(layout, guest.id, command(true))?;
     if shown.changes().next().is_none() {
         return Ok(shown);

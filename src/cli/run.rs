@@ -22,25 +22,14 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args, layout: Layout, format: OutputFormat) -> Exit {
-    let _log = logging::start(if args.verbose {
-        Level::DEBUG
-    } else {
-        Level::INFO
-    });
-    let options = daemon::Options {
-        once: args.once,
-        dry_run: args.dry_run,
-    };
+    let _log = logging::start(if args.verbose { Level::DEBUG } else { Level::INFO });
+    let options = daemon::Options { once: args.once, dry_run: args.dry_run };
     match daemon::run(layout.clone(), options) {
         Ok(Some(state)) => status::print(&state, &layout, format),
         Ok(None) => Exit::Done,
         Err(error) => {
             tracing::error!("{error}");
-            if error.is_config() {
-                Exit::BadConfig
-            } else {
-                Exit::Failed
-            }
+            if error.is_config() { Exit::BadConfig } else { Exit::Failed }
         }
     }
 }

@@ -37,17 +37,12 @@ pub(super) fn show_samples(
     layout: &Layout,
     format: OutputFormat,
 ) -> CommandResult {
-    let mut route = format!(
-        "history?from={}&to={}",
-        time.start.rfc3339(),
-        time.end.rfc3339()
-    );
+    let mut route = format!("history?from={}&to={}", time.start.rfc3339(), time.end.rfc3339());
     if let Some(step) = step {
         route += &format!("&step={}", step.as_secs());
     }
-    let series = fetch_or_read(layout, vm, &route, |reader| {
-        reader.series(vm, time.start, time.end, step)
-    })?;
+    let series =
+        fetch_or_read(layout, vm, &route, |reader| reader.series(vm, time.start, time.end, step))?;
     let text = || match first_known(&series.data) {
         Some(first) => table(&series.data, first).render(terminal_width()),
         None => format!(
@@ -65,9 +60,7 @@ pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -
         let mut trends = reader.trends(args.vm, &most.unwrap_or_default(), clock::now())?;
         // The size is that of `report`, as in the daemon's answer.
         let is_managed = state.is_some_and(|state| state.vm(args.vm).is_some());
-        let settings = super::read_active_settings(layout)
-            .unwrap_or_default()
-            .into();
+        let settings = super::read_active_settings(layout).unwrap_or_default().into();
         if let Ok(Some(guest)) = block_on(one_guest(layout, settings, args.vm, is_managed)) {
             trends.follow_report(&guest);
         }
@@ -85,27 +78,20 @@ fn fetch_or_read<T: DeserializeOwned + Send>(
 ) -> Result<FromAllNodes<T>, Failure> {
     // The daemon also answers for a VM of another node. Root has no login there, so that answer would be empty.
     let state = read_state(layout).ok();
-    let own = state
-        .as_ref()
-        .and_then(|state| state.vm(vm).filter(|own| own.node == state.node));
+    let own = state.as_ref().and_then(|state| state.vm(vm).filter(|own| own.node == state.node));
     let path = own.map(|own| format!("guests/{}/{vm}/{route}", own.kind.key()));
     if let Some(answer) = path.and_then(|path| agent::read(layout, &path)) {
         return Ok(answer);
     }
     let reader = reader(layout)?.restricted_to(etc_pve::present_guest(layout, vm));
     let data = read(reader).map_err(|why| no_samples_message(vm, layout, &why))?;
-    Ok(FromAllNodes {
-        data,
-        missing: Vec::new(),
-    })
+    Ok(FromAllNodes { data, missing: Vec::new() })
 }
 
 /// The reason why there is no data about `vm`: the cluster has no such VM, the VM is on another node, or `error`.
 fn no_samples_message(vm: VmId, layout: &Layout, error: &HistoryError) -> String {
     let state = read_state(layout).ok();
-    let known = state
-        .as_ref()
-        .and_then(|state| state.vm(vm).zip(Some(&state.node)));
+    let known = state.as_ref().and_then(|state| state.vm(vm).zip(Some(&state.node)));
     match (error, known) {
         (HistoryError::NoSamples(_), Some((vm, here))) if vm.node != *here => {
             let (kind, id, node) = (vm.kind, vm.vmid, &vm.node);
@@ -124,16 +110,10 @@ pub(super) fn last_day(layout: &Layout, state: &State) -> BTreeMap<VmId, [String
     let Ok(reader) = reader(layout) else {
         return BTreeMap::new();
     };
-    let (from, step) = (
-        state.at - Duration::from_secs(22 * 3600),
-        Duration::from_secs(7200),
-    );
+    let (from, step) = (state.at - Duration::from_secs(22 * 3600), Duration::from_secs(7200));
     let lines = |vm: VmId| {
         let series = reader.series(vm, from, state.at, Some(step)).ok()?;
-        Some((
-            vm,
-            [&series.cpu, &series.memory].map(|of| words::sparkline(&of.need)),
-        ))
+        Some((vm, [&series.cpu, &series.memory].map(|of| words::sparkline(&of.need))))
     };
     state.vms.iter().filter_map(|vm| lines(vm.vmid)).collect()
 }
@@ -177,18 +157,12 @@ fn table(series: &Series, first: usize) -> Table {
 
 /// A bare number in cores or GiB; `?` where it is unknown.
 fn amount(resource: Resource, value: Option<f64>) -> String {
-    value.map_or("?".to_owned(), |value| {
-        words::number(resource.amount(value))
-    })
+    value.map_or("?".to_owned(), |value| words::number(resource.amount(value)))
 }
 
 /// `2026-11-24 12:00`
 fn minute(at: Moment) -> String {
-    at.to_string()
-        .chars()
-        .take(16)
-        .collect::<String>()
-        .replace('T', " ")
+    at.to_string().chars().take(16).collect::<String>().replace('T', " ")
 }
 
 fn text(trends: &Trends) -> String {
@@ -197,10 +171,7 @@ fn text(trends: &Trends) -> String {
         return format!("{kind} {id} has no samples yet. The agent stores one a minute.\n");
     }
     let mut text = format!("{kind} {id}\n");
-    for (resource, trend) in [
-        (Resource::Cpu, &trends.cpu),
-        (Resource::Memory, &trends.memory),
-    ] {
+    for (resource, trend) in [(Resource::Cpu, &trends.cpu), (Resource::Memory, &trends.memory)] {
         text += &format!("\n{resource}\n");
         for (name, value) in lines(resource, trend) {
             text += &format!("  {name:<13}{value}\n");
@@ -218,12 +189,8 @@ fn text(trends: &Trends) -> String {
     for Month { month, cpu, memory } in &trends.months {
         let cells = |resource, of: &Option<ResourceMonth>| {
             let of = of.as_ref();
-            [
-                of.map(|of| of.need),
-                of.map(|of| of.busy),
-                of.map(|of| of.has),
-            ]
-            .map(|value| amount(resource, value))
+            [of.map(|of| of.need), of.map(|of| of.busy), of.map(|of| of.has)]
+                .map(|value| amount(resource, value))
         };
         let mut row = vec![month.clone()];
         row.extend(cells(Resource::Cpu, cpu));
@@ -324,9 +291,6 @@ mod tests {
             lines(Resource::Cpu, &trend)[1].1.clone()
         };
         assert_eq!(maximum(None), "8 cores");
-        assert_eq!(
-            maximum(Some(0.1)),
-            "8 cores: a busy day does not need it within a year"
-        );
+        assert_eq!(maximum(Some(0.1)), "8 cores: a busy day does not need it within a year");
     }
 }

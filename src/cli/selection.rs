@@ -122,17 +122,11 @@ impl Selection {
     fn read(&self, layout: &Layout) -> Result<Selected, Failure> {
         let (this_node, list) = (node_name(layout)?, VmList::read(layout)?);
         let by_pool = self.patterns().any(|p| matches!(p, VmPattern::Pool(_)));
-        let datacenter = if by_pool {
-            Datacenter::read(layout)?
-        } else {
-            Datacenter::default()
-        };
+        let datacenter = if by_pool { Datacenter::read(layout)? } else { Datacenter::default() };
         let by_config =
             (self.patterns()).any(|p| matches!(p, VmPattern::Name(_) | VmPattern::Tag(_)));
-        let mut selected = Selected {
-            unmatched: self.patterns().cloned().collect(),
-            ..Selected::default()
-        };
+        let mut selected =
+            Selected { unmatched: self.patterns().cloned().collect(), ..Selected::default() };
         for (id, listed) in list.valid_guests() {
             let is_here = listed.node == this_node;
             let by_place =
@@ -149,11 +143,7 @@ impl Selection {
             let candidate = datacenter.candidate(id, &config);
             if by_place || self.patterns().any(|p| p.matches(&candidate)) {
                 selected.unmatched.retain(|p| !p.matches(&candidate));
-                let guests = if is_here {
-                    &mut selected.here
-                } else {
-                    &mut selected.elsewhere
-                };
+                let guests = if is_here { &mut selected.here } else { &mut selected.elsewhere };
                 guests.push(SelectedGuest {
                     id,
                     kind: listed.kind.unwrap_or_default(),
@@ -235,17 +225,10 @@ mod tests {
         };
         let names = |word| {
             let guests = Guests(vec![read_guest(word).unwrap()]);
-            Selection {
-                guests,
-                ..Selection::default()
-            }
-            .names(&guest)
+            Selection { guests, ..Selection::default() }.names(&guest)
         };
         assert_eq!(["200", "Notes"].map(names), [true; 2]);
-        assert_eq!(
-            ["200-299", "no*", "pool:lab", "tag:notes"].map(names),
-            [false; 4]
-        );
+        assert_eq!(["200-299", "no*", "pool:lab", "tag:notes"].map(names), [false; 4]);
         assert!(!Selection::default().names(&guest));
     }
 

@@ -38,11 +38,8 @@ pub(super) fn run(is_confirmed: bool, layout: &Layout, format: OutputFormat) -> 
 
 /// `worst` is `None` for the preview, which has no steps.
 fn text(report: &SelfTestReport, worst: Option<StepResult>) -> String {
-    let kvm = if report.kvm {
-        "with KVM"
-    } else {
-        "in slow emulation, because the node has no /dev/kvm"
-    };
+    let kvm =
+        if report.kvm { "with KVM" } else { "in slow emulation, because the node has no /dev/kvm" };
     let summary = match worst {
         Some(StepResult::Pass) => "passed",
         Some(StepResult::Warn) => "passed with a warning",

@@ -166,10 +166,7 @@ pub(super) fn own_guests(state: &State) -> impl Iterator<Item = &VmState> {
 }
 
 fn available_memory(state: &State) -> String {
-    format!(
-        "{} of {} available",
-        state.host.memory_available, state.host.memory_total
-    )
+    format!("{} of {} available", state.host.memory_available, state.host.memory_total)
 }
 
 fn guests_and_cpu(state: &State) -> String {
@@ -179,16 +176,11 @@ fn guests_and_cpu(state: &State) -> String {
     let managed = match (vms.len(), containers.len()) {
         (vms, 0) => counted(vms, "VM"),
         (0, containers) => counted(containers, "container"),
-        (vms, containers) => format!(
-            "{} and {}",
-            counted(vms, "VM"),
-            counted(containers, "container")
-        ),
+        (vms, containers) => {
+            format!("{} and {}", counted(vms, "VM"), counted(containers, "container"))
+        }
     };
-    format!(
-        "{}: {managed} managed, {} of {} cores used",
-        state.node, host.cpu_used, host.cpus
-    )
+    format!("{}: {managed} managed, {} of {} cores used", state.node, host.cpu_used, host.cpus)
 }
 
 /// The lines above the list of `top`: the warnings, and how to begin if no VM is managed.
@@ -252,15 +244,9 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     notices.extend(problem_lines(state));
     notices.extend(steps::unscaled(state));
     notices.extend(state.vms.is_empty().then(nothing_managed));
-    let lines = notices
-        .iter()
-        .map(|notice| format!("{warning}{notice}{warning:#}\n"));
+    let lines = notices.iter().map(|notice| format!("{warning}{notice}{warning:#}\n"));
     let mut text: String = lines.collect();
-    text += &format!(
-        "{}\nMemory: {}",
-        guests_and_cpu(state),
-        available_memory(state)
-    );
+    text += &format!("{}\nMemory: {}", guests_and_cpu(state), available_memory(state));
     text += &match state.host.memory_committed {
         Mib::ZERO => "\n".to_owned(),
         committed => format!("; {committed} committed but not yet used\n"),
@@ -299,10 +285,7 @@ fn guest_table(state: &State, now: Moment, width: usize, last_day: &LastDay) -> 
     }
     if !plain.is_empty() {
         let plain = Vec::from_iter(plain.iter().map(|vm| vm.vmid));
-        text += &format!(
-            "Without a range, at their configured sizes: {}\n",
-            ranges(&plain)
-        );
+        text += &format!("Without a range, at their configured sizes: {}\n", ranges(&plain));
     }
     text
 }
@@ -318,10 +301,7 @@ fn free_for_starts(capacity: MemoryCapacity) -> String {
         line += &format!("; the node lacks {}", capacity.lacks);
     }
     line.extend(
-        capacity
-            .overcommit
-            .filter(|figure| figure.is_near())
-            .map(|figure| format!("\n{figure}")),
+        capacity.overcommit.filter(|figure| figure.is_near()).map(|figure| format!("\n{figure}")),
     );
     line + "\n"
 }
@@ -355,11 +335,7 @@ fn shortened(name: &str, most: usize) -> String {
         return name.to_owned();
     }
     let end = name.chars().skip(length - most / 2);
-    name.chars()
-        .take((most - 1) / 2)
-        .chain(['…'])
-        .chain(end)
-        .collect()
+    name.chars().take((most - 1) / 2).chain(['…']).chain(end).collect()
 }
 
 fn medium_table(state: &State, guests: &[&VmState], now: Moment) -> Table {
@@ -400,11 +376,7 @@ fn medium_table(state: &State, guests: &[&VmState], now: Moment) -> Table {
 
 fn wide_table(state: &State, guests: &[&VmState], now: Moment, last_day: &LastDay) -> Table {
     // The table omits a column of width 0, so the rows need no special case.
-    let day = if last_day.is_empty() {
-        ("", 0)
-    } else {
-        ("LAST 24 h", 12)
-    };
+    let day = if last_day.is_empty() { ("", 0) } else { ("LAST 24 h", 12) };
     let mut table = Table::new(&[
         ("VMID", 12),
         ("NAME", 24),
@@ -421,10 +393,8 @@ fn wide_table(state: &State, guests: &[&VmState], now: Moment, last_day: &LastDa
     ])
     .keep_last();
     for vm in guests {
-        let mut cells: Vec<Cell> = vec![
-            vm.kind.number(vm.vmid).into(),
-            shortened(vm.name.as_str(), 24).into(),
-        ];
+        let mut cells: Vec<Cell> =
+            vec![vm.kind.number(vm.vmid).into(), shortened(vm.name.as_str(), 24).into()];
         let needed = last_day.get(&vm.vmid).cloned().unwrap_or_default();
         for (resource, needed) in [&vm.cpu, &vm.memory].into_iter().zip(needed) {
             let method = resource.method.map_or("-", |method| method.label());

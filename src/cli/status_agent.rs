@@ -33,10 +33,7 @@ fn text(state: &State, now: Moment) -> String {
     for (boundary, failures) in &figures.failures {
         let (count, ago) = (failures.count, span(now.since(failures.last)));
         let count = counted(count, "time");
-        text += &format!(
-            "  {boundary:23}  {count}, last {ago} ago: {}\n",
-            failures.why
-        );
+        text += &format!("  {boundary:23}  {count}, last {ago} ago: {}\n", failures.why);
     }
     text
 }
@@ -48,22 +45,8 @@ fn work_rows(state: &State, now: Moment) -> [(&'static str, String); 4] {
     let runs = now.since(agent.since);
     let percent = 100.0 * figures.cpu.as_secs_f64() / runs.as_secs_f64().max(1.0);
     [
-        (
-            "agent",
-            format!(
-                "{}, process {}, running for {}",
-                agent.version,
-                agent.pid,
-                span(runs)
-            ),
-        ),
-        (
-            "uses",
-            format!(
-                "{percent:.1} % of a core on average, {} of memory",
-                figures.resident
-            ),
-        ),
+        ("agent", format!("{}, process {}, running for {}", agent.version, agent.pid, span(runs))),
+        ("uses", format!("{percent:.1} % of a core on average, {} of memory", figures.resident)),
         (
             "ticks",
             format!(
@@ -86,20 +69,12 @@ fn work_rows(state: &State, now: Moment) -> [(&'static str, String); 4] {
 
 /// The rows about the age of the readings, and about the sources that do not answer.
 fn reading_rows(figures: &Figures) -> [(&'static str, String); 2] {
-    let Figures {
-        oldest_reading,
-        silent,
-        ..
-    } = figures;
+    let Figures { oldest_reading, silent, .. } = figures;
     let age = |age: Option<Duration>| age.map_or("none".to_owned(), |age| seconds(age) + " old");
     [
         (
             "oldest reading",
-            format!(
-                "CPU {}, memory {}",
-                age(oldest_reading.cpu),
-                age(oldest_reading.memory)
-            ),
+            format!("CPU {}, memory {}", age(oldest_reading.cpu), age(oldest_reading.memory)),
         ),
         (
             "without answer",

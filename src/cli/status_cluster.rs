@@ -80,17 +80,10 @@ fn problems(overview: &Overview) -> String {
         let Some(agent) = node.agent.as_ref().filter(|_| counted) else {
             continue;
         };
-        text += &format!(
-            "\nProblems on {} (more: vm-autoscale doctor --cluster)\n",
-            node.node
-        );
+        text += &format!("\nProblems on {} (more: vm-autoscale doctor --cluster)\n", node.node);
         // A problem of the node can have two names.
         let mut seen = std::collections::BTreeSet::new();
-        for problem in agent
-            .problems
-            .iter()
-            .filter(|it| it.vm.is_some() || seen.insert(&it.why))
-        {
+        for problem in agent.problems.iter().filter(|it| it.vm.is_some() || seen.insert(&it.why)) {
             let guest = problem.vm.map(|vm| format!("guest {vm}: "));
             let why = sanitize(&problem.why, usize::MAX);
             text += &format!("  WARN {}{why}\n", guest.unwrap_or_default());
@@ -149,10 +142,7 @@ fn vms(overview: &Overview) -> Table {
         });
         table.row(vec![
             vm.kind.unwrap_or_default().number(vm.vmid).into(),
-            vm.node
-                .as_ref()
-                .map_or("-".to_owned(), ToString::to_string)
-                .into(),
+            vm.node.as_ref().map_or("-".to_owned(), ToString::to_string).into(),
             changed.into(),
             attention(&vm.attention),
         ]);
@@ -208,28 +198,16 @@ mod tests {
                    "config":"{config}","problem":null}}"#
             )
         };
-        put(
-            "vm-autoscale/nodes/pve1.json",
-            &report("1.0.0", true, "aaaaaaaa00"),
-        );
-        put(
-            "vm-autoscale/nodes/pve2.json",
-            &report("0.9.0", true, "bbbbbbbb00"),
-        );
-        put(
-            "vm-autoscale/nodes/pve3.json",
-            &report("1.0.0", false, "aaaaaaaa00"),
-        );
+        put("vm-autoscale/nodes/pve1.json", &report("1.0.0", true, "aaaaaaaa00"));
+        put("vm-autoscale/nodes/pve2.json", &report("0.9.0", true, "bbbbbbbb00"));
+        put("vm-autoscale/nodes/pve3.json", &report("1.0.0", false, "aaaaaaaa00"));
         put("vm-autoscale/vms/101.json", "torn");
         (dir, layout)
     }
 
     fn overview(layout: &Layout) -> Overview {
         let files = Mounted::new(layout.clone());
-        let (members, list) = (
-            Members::read(layout).unwrap(),
-            VmList::read(layout).unwrap(),
-        );
+        let (members, list) = (Members::read(layout).unwrap(), VmList::read(layout).unwrap());
         Overview::read(&files, &members, &list, clock::now()).unwrap()
     }
 
@@ -239,10 +217,7 @@ mod tests {
         let seen = overview(&layout);
         let found: Vec<String> = seen.nodes.iter().map(|n| joined(&n.attention)).collect();
         assert_eq!(found[0], "", "the others are compared with this node");
-        assert_eq!(
-            found[1],
-            "version differs from 1.0.0; configuration differs"
-        );
+        assert_eq!(found[1], "version differs from 1.0.0; configuration differs");
         assert_eq!(found[2], "agent was stopped");
         assert_eq!(found[3], "node is offline; no agent");
         assert!(joined(&seen.vms[0].attention).contains("101.json is damaged"));
@@ -309,10 +284,7 @@ mod tests {
             assert_eq!(text.contains(line), seen.quorate, "{text}");
             seen.restrict(&Viewer::default());
             let json = serde_json::to_string(&seen).unwrap();
-            assert!(
-                !json.contains("2 cores") && !json.contains("1 problem"),
-                "{json}"
-            );
+            assert!(!json.contains("2 cores") && !json.contains("1 problem"), "{json}");
         }
     }
 
@@ -320,24 +292,16 @@ mod tests {
     fn open_releases_show_and_a_handover_only_for_a_guest_that_runs() {
         let (_dir, layout) = recorded("quorate", |node, report| {
             if node == "pve1" {
-                report
-                    .releases
-                    .insert(vm(111), "the node lacks 1 GiB".to_owned());
+                report.releases.insert(vm(111), "the node lacks 1 GiB".to_owned());
             }
         });
         let files = Mounted::new(layout.clone());
         for id in [101, 102] {
             let config = VmConfig::parse("memory: 2048\n");
             let facts = VmFacts::new("pve3".parse().unwrap(), &config, "", clock::now());
-            files
-                .replace(&facts_path(vm(id)), &facts.encode().unwrap())
-                .unwrap();
+            files.replace(&facts_path(vm(id)), &facts.encode().unwrap()).unwrap();
         }
-        let request = ReleaseRequest {
-            by: Actor::Root,
-            since: clock::now(),
-            force: false,
-        };
+        let request = ReleaseRequest { by: Actor::Root, since: clock::now(), force: false };
         request_release(&files, vm(131), &request).unwrap();
         assert_eq!(
             of_guests(&overview(&layout)),
@@ -367,16 +331,10 @@ mod tests {
     #[test]
     fn no_handover_is_due_while_ha_works_on_the_guest_or_the_agent_does_not_manage_it() {
         let warns = |layout: &Layout| {
-            let facts = VmFacts::new(
-                "pve3".parse().unwrap(),
-                &VmConfig::parse(""),
-                "",
-                clock::now(),
-            );
+            let facts =
+                VmFacts::new("pve3".parse().unwrap(), &VmConfig::parse(""), "", clock::now());
             let files = Mounted::new(layout.clone());
-            files
-                .replace(&facts_path(vm(101)), &facts.encode().unwrap())
-                .unwrap();
+            files.replace(&facts_path(vm(101)), &facts.encode().unwrap()).unwrap();
             !overview(layout).vms[0].attention.is_empty()
         };
         let (_dir, layout) = recorded("quorate", |_, report| report.managed = [].into());
@@ -400,10 +358,7 @@ mod tests {
     fn the_screen_fits_eighty_columns() {
         let (_dir, layout) = cluster();
         let text = anstream::adapter::strip_str(&screen(&overview(&layout), 80)).to_string();
-        assert!(
-            text.lines().all(|line| line.chars().count() <= 80),
-            "{text}"
-        );
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         assert!(text.contains("pve4") && text.contains("101"), "{text}");
     }
 

@@ -20,10 +20,7 @@ pub(super) struct Cell {
 
 impl Cell {
     pub(super) fn new(text: impl Into<String>, style: Style) -> Self {
-        Self {
-            text: text.into(),
-            style,
-        }
+        Self { text: text.into(), style }
     }
 }
 
@@ -89,9 +86,7 @@ impl Table {
         }
         let (text, style) = (sanitize(&last.text, usize::MAX), last.style);
         let below = wrapped(&text, width - BELOW);
-        let below = below
-            .lines()
-            .map(|line| format!("{:BELOW$}{style}{line}{style:#}\n", ""));
+        let below = below.lines().map(|line| format!("{:BELOW$}{style}{line}{style:#}\n", ""));
         line(others, widths, width) + &below.collect::<String>()
     }
 
@@ -177,17 +172,12 @@ fn indent(line: &str) -> usize {
     // The labels of `doctor` have a single blank after them.
     if let Some(label) = ["  PASS ", "  WARN ", "  FAIL ", "  note "]
         .into_iter()
-        .find(|label| {
-            line.strip_prefix(*label)
-                .is_some_and(|text| !text.starts_with(' '))
-        })
+        .find(|label| line.strip_prefix(*label).is_some_and(|text| !text.starts_with(' ')))
     {
         return label.len();
     }
     let start: Vec<char> = line.chars().take(32).collect();
-    let padding = start
-        .windows(3)
-        .rposition(|w| w[0] == ' ' && w[1] == ' ' && w[2] != ' ');
+    let padding = start.windows(3).rposition(|w| w[0] == ' ' && w[1] == ' ' && w[2] != ' ');
     padding.map_or(0, |at| at + 2)
 }
 
@@ -248,9 +238,6 @@ mod tests {
             wrapped(text, 13),
             "to undo:\n`vm-autoscale release 101`\n  qm set 101 --vcpus 2\n\x1b[1mone two\x1b[0m three\n"
         );
-        assert_eq!(
-            wrapped("qm  not a command\n", 13),
-            "qm  not a\n    command\n"
-        );
+        assert_eq!(wrapped("qm  not a command\n", 13), "qm  not a\n    command\n");
     }
 }

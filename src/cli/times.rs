@@ -106,9 +106,7 @@ impl TimeRange {
 
 /// Parses `90s`, `15m`, `2h` or `7d`. jiff parses all units but days, which have 24 hours here.
 pub(super) fn span_from(text: &str) -> Result<Duration, String> {
-    let days = text
-        .strip_suffix('d')
-        .and_then(|days| days.parse::<u64>().ok());
+    let days = text.strip_suffix('d').and_then(|days| days.parse::<u64>().ok());
     if let Some(days) = days {
         return days
             .checked_mul(86_400)
@@ -130,10 +128,7 @@ mod tests {
         assert_eq!(span_from("7d"), Ok(Duration::from_hours(7 * 24)));
         for wrong in ["2", "yesterday", ""] {
             let why = span_from(wrong).unwrap_err();
-            assert_eq!(
-                why, "expected a time span such as 90s, 30m or 2h",
-                "{wrong:?}"
-            );
+            assert_eq!(why, "expected a time span such as 90s, 30m or 2h", "{wrong:?}");
         }
     }
 

@@ -57,12 +57,8 @@ pub(super) fn next_shrink(state: &ResourceState) -> Option<&NextShrink> {
 
 /// The next step, or a few words about why there is no step.
 pub(super) fn next(state: &ResourceState, now: Moment) -> (Tone, String) {
-    let is_less = |size: Amount| {
-        state
-            .allocation
-            .get()
-            .is_some_and(|has| size.value() < has.value())
-    };
+    let is_less =
+        |size: Amount| state.allocation.get().is_some_and(|has| size.value() < has.value());
     match (state.target, state.recommended) {
         (Some(to), _) if is_less(to) => (Tone::Acts, format!("shrinks to {to}")),
         (Some(to), _) => (Tone::Acts, format!("grows to {to}")),
@@ -114,11 +110,7 @@ pub(super) fn acts_when(vm: &VmState, state: &ResourceState, now: Moment) -> Str
     if let Some(step) = vm.missing_step(state.resource) {
         return step;
     }
-    let rule = state
-        .outlook
-        .as_ref()
-        .map(|next| outlook(vm.kind, next, state.allocation.get(), now));
-    state
-        .reason
-        .acts_when(vm.kind, vm.vmid, state.resource, rule, now)
+    let rule =
+        state.outlook.as_ref().map(|next| outlook(vm.kind, next, state.allocation.get(), now));
+    state.reason.acts_when(vm.kind, vm.vmid, state.resource, rule, now)
 }

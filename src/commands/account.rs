@@ -134,12 +134,7 @@ impl Context {
     /// The present account. Other commands of the daemon wait for theirs until the guard is dropped.
     pub(super) async fn memory_account(&self) -> (Option<OwnedMutexGuard<()>>, Account) {
         let Some(shared) = &self.account else {
-            let Self {
-                layout,
-                node,
-                settings,
-                ..
-            } = self.clone();
+            let Self { layout, node, settings, .. } = self.clone();
             // A VM whose monitor does not answer counts with the size in its file.
             let reduced = super::offline::still_reduced_vms(&layout, &node).await;
             let read = pools::PLANS.run(move || {
@@ -168,15 +163,9 @@ pub(crate) fn account_without_daemon(
     let plan = decide::plan(&snapshot, &mut learned, settings, snapshot.at);
     let mut account = plan.account.map_err(|why| why.to_string())?;
     // One reading shows neither peaks nor what the agent has reclaimed, so the figures of a running agent replace its own.
-    if state
-        .as_ref()
-        .is_some_and(|state| state.has_process() && !state.is_old(snapshot.at))
-    {
+    if state.as_ref().is_some_and(|state| state.has_process() && !state.is_old(snapshot.at)) {
         for (vm, range) in known.flat_map(|vm| vm.ranges.iter().map(|range| (vm.vmid, range))) {
-            account
-                .counts_on
-                .managed
-                .extend(range.counts_on().map(|most| (vm, most)));
+            account.counts_on.managed.extend(range.counts_on().map(|most| (vm, most)));
             if let Some(Hindrance::NodeLacksMemory { obstacle, .. }) = range.hindrance {
                 account.counts_on.obstacle = obstacle;
             }

@@ -69,20 +69,14 @@ impl Activity {
         } else {
             return Ok(());
         };
-        Err(ApiProblem::new(
-            ProblemCode::Conflict,
-            format!("{kind} {vm} {why}"),
-        ))
+        Err(ApiProblem::new(ProblemCode::Conflict, format!("{kind} {vm} {why}")))
     }
 
     /// The guests that the agent is changing. The cluster round must not mistake their new values for manual edits.
     pub(crate) fn unsettled(&self, executor: &Executor) -> BTreeSet<VmId> {
         let releases = self.releases.holding().map(|(vm, _)| vm);
         let others = self.setting_options.union(&self.earlier_changes).copied();
-        releases
-            .chain(others)
-            .chain(executor.setting_memory())
-            .collect()
+        releases.chain(others).chain(executor.setting_memory()).collect()
     }
 
     /// Clears finished work that sends no completion message. `is_listed` says whether `select.vms` selects a guest in the present
@@ -91,16 +85,12 @@ impl Activity {
         if !self.earlier_changes.is_empty() {
             self.earlier_changes = &self.earlier_changes & &executor.still_running();
         }
-        self.just_released
-            .retain(|vm, at| is_listed(*vm) && at.elapsed() < OUTDATED_AT_MOST);
+        self.just_released.retain(|vm, at| is_listed(*vm) && at.elapsed() < OUTDATED_AT_MOST);
     }
 
     /// The holds that the decision shows as its reasons.
     pub(crate) fn holds(&self) -> impl Iterator<Item = (VmId, Hold)> {
-        let ended = self
-            .just_released
-            .keys()
-            .map(|vm| (*vm, detail::RELEASE_RUNS));
+        let ended = self.just_released.keys().map(|vm| (*vm, detail::RELEASE_RUNS));
         let releases = ended.chain(self.releases.holding());
         let releases = releases.map(|(vm, why)| (vm, Hold::Release { why: why.into() }));
         releases.chain(self.earlier_changes.iter().map(|vm| {
@@ -126,13 +116,7 @@ impl Activity {
     }
 
     pub(crate) fn begin_change(&mut self, change: &Change) {
-        let &Change {
-            vm,
-            method,
-            from,
-            to,
-            ..
-        } = change;
+        let &Change { vm, method, from, to, .. } = change;
         let running = self.changes.entry(vm).or_default();
         running.push(RunningChange { method, from, to });
     }

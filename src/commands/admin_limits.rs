@@ -29,19 +29,11 @@ fn fault<T: Scalar + Copy + Ord>(
     if let Some((min, max)) = min.zip(max)
         && min.is_above(max)
     {
-        return Some(format!(
-            "{key}.min {} is above {key}.max {}",
-            min.show(),
-            max.show()
-        ));
+        return Some(format!("{key}.min {} is above {key}.max {}", min.show(), max.show()));
     }
     let mut sizes = [min, max].into_iter().filter_map(|bound| bound?.split().0);
     let wrong = sizes.find(|size| !range.contains(size))?.show();
-    Some(format!(
-        "{key}: expected {} to {}, got {wrong}",
-        range.start().show(),
-        range.end().show()
-    ))
+    Some(format!("{key}: expected {} to {}, got {wrong}", range.start().show(), range.end().show()))
 }
 
 /// Stores `limits` for `vm`, which is opted in. Returns the earlier ones, unless `limits` are empty.

@@ -76,12 +76,7 @@ fn recommended(
     kind: GuestKind,
     command: &Command,
 ) -> Result<Vec<Change>, ApiProblem> {
-    let Command::Apply {
-        vmid,
-        resource,
-        expect,
-    } = command
-    else {
+    let Command::Apply { vmid, resource, expect } = command else {
         return Ok(Vec::new());
     };
     let Some(vm) = state.vm(*vmid) else {
@@ -112,13 +107,8 @@ fn recommended(
 
 /// Checks that the recommendation is still the one that the caller read. The error contains the present one.
 fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), ApiProblem> {
-    let now: Vec<ExpectedChange> = changes
-        .iter()
-        .map(|change| ExpectedChange {
-            from: change.from,
-            to: change.to,
-        })
-        .collect();
+    let now: Vec<ExpectedChange> =
+        changes.iter().map(|change| ExpectedChange { from: change.from, to: change.to }).collect();
     if now.len() == expect.len() && expect.iter().all(|expected| now.contains(expected)) {
         return Ok(());
     }
@@ -130,9 +120,6 @@ fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), ApiP
     };
     Err(ApiProblem {
         data: Some(json!({ "recommended": now })),
-        ..ApiProblem::new(
-            ProblemCode::Changed,
-            format!("the recommendation has changed: {now_is}"),
-        )
+        ..ApiProblem::new(ProblemCode::Changed, format!("the recommendation has changed: {now_is}"))
     })
 }

@@ -20,9 +20,8 @@ pub(super) fn check(daemon: &mut dyn Daemon, vms: impl IntoIterator<Item = VmId>
     }
     let Context { layout, node, .. } = daemon.context();
     let find = move || {
-        let due = vms
-            .into_iter()
-            .filter(|(vm, is_managed)| is_due(&layout, &node, *vm, *is_managed));
+        let due =
+            vms.into_iter().filter(|(vm, is_managed)| is_due(&layout, &node, *vm, *is_managed));
         Vec::from_iter(due.map(|(vm, _)| vm))
     };
     // After a failure, the check of the next tick finds the same.
@@ -36,11 +35,7 @@ pub(super) fn check(daemon: &mut dyn Daemon, vms: impl IntoIterator<Item = VmId>
 /// Blocks.
 fn is_due(layout: &Layout, node: &NodeName, vm: VmId, is_managed: bool) -> bool {
     // The check of the next tick knows whether the guest brings DIMMs online.
-    let state = GuestState {
-        is_managed,
-        runs: true,
-        doubts_dimms: false,
-    };
+    let state = GuestState { is_managed, runs: true, doubts_dimms: false };
     let files = Mounted::new(layout.clone());
     Aftermath::read(&files, node, StartNode::read(layout), vm, state)
         .is_ok_and(|found| is_needed(&found, layout))

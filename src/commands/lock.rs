@@ -34,15 +34,9 @@ impl NodeLock {
 fn lock(layout: &Layout) -> Result<Flock<File>, LockError> {
     let directory = layout.run_dir();
     let path = directory.join("lock");
-    let fail = |error| LockError::Io {
-        path: path.clone(),
-        error,
-    };
+    let fail = |error| LockError::Io { path: path.clone(), error };
     // A user who can open the file could hold the lock and prevent the start of the agent.
-    let created = DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&directory);
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
     created.map_err(fail)?;
     let file = OpenOptions::new()
         .read(true)
@@ -61,9 +55,7 @@ fn lock(layout: &Layout) -> Result<Flock<File>, LockError> {
             fs::set_permissions(&directory, Permissions::from_mode(0o700)).map_err(fail)?;
             // The process ID is information for people. Only the lock has an effect.
             let written = lock.set_len(0).and_then(|()| lock.rewind());
-            written
-                .and_then(|()| writeln!(lock, "{}", std::process::id()))
-                .map_err(fail)?;
+            written.and_then(|()| writeln!(lock, "{}", std::process::id())).map_err(fail)?;
             Ok(lock)
         }
         Err((mut held, Errno::EWOULDBLOCK)) => {
@@ -99,9 +91,6 @@ mod tests {
         fs::set_permissions(layout.run_dir(), Permissions::from_mode(0o710)).unwrap();
         let refused = lock(&layout).unwrap_err().to_string();
         assert_eq!(mode(layout.run_dir()), 0o710);
-        assert!(
-            refused.contains(&std::process::id().to_string()),
-            "{refused}"
-        );
+        assert!(refused.contains(&std::process::id().to_string()), "{refused}");
     }
 }

@@ -23,10 +23,7 @@ pub(super) struct LoggedFigure {
 
 impl LoggedFigure {
     pub(super) fn new(figure: Option<Mib>) -> Self {
-        Self {
-            figure,
-            ..Self::default()
-        }
+        Self { figure, ..Self::default() }
     }
 
     /// Whether the journal needs this `figure` for a guest that `uses` this much. From then on, it counts as logged.
@@ -41,11 +38,7 @@ impl LoggedFigure {
         let has_fallen = is_below_use && !self.is_below_use && figure < logged;
         let is_news = has_fallen || self.differs_since.is_some_and(|since| now >= since + LASTS);
         if is_news {
-            *self = Self {
-                figure: Some(figure),
-                is_below_use,
-                differs_since: None,
-            };
+            *self = Self { figure: Some(figure), is_below_use, differs_since: None };
         }
         is_news
     }
@@ -70,11 +63,7 @@ mod tests {
             (24, 7, 9, false, "still below the use"),
         ] {
             let now = began + Duration::from_mins(minute);
-            assert_eq!(
-                logged.is_news(Mib::gib(figure), Mib::gib(uses), now),
-                is_news,
-                "{what}"
-            );
+            assert_eq!(logged.is_news(Mib::gib(figure), Mib::gib(uses), now), is_news, "{what}");
         }
     }
 }

@@ -17,11 +17,7 @@ pub(super) fn start(
     let held = size(daemon, vmid, memory).map(|memory| {
         daemon.queue().account.hold_for_start(vmid, memory);
         let until = clock::now() + HELD_FOR_START;
-        CommandResult::MemoryHeld(MemoryHeld {
-            vmid,
-            memory,
-            until,
-        })
+        CommandResult::MemoryHeld(MemoryHeld { vmid, memory, until })
     });
     queue::finish_after_decision(daemon, request, held, |_, _| true);
 }

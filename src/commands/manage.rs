@@ -38,13 +38,8 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
     let (context, rights) = (daemon.context(), request.rights.clone());
     let users = daemon.users().clone();
     let leaves_vcpus_offline = order.limits.cpu_method.is_none()
-        && daemon
-            .state()
-            .is_some_and(|state| state.leaves_vcpus_offline(vm));
-    let is_windows = daemon
-        .guests()
-        .config(vm)
-        .is_some_and(|config| config.is_windows());
+        && daemon.state().is_some_and(|state| state.leaves_vcpus_offline(vm));
+    let is_windows = daemon.guests().config(vm).is_some_and(|config| config.is_windows());
     let work = async move {
         let mut managed = manage(&context, &rights, &users, &order).await?;
         if !dry_run {
@@ -57,24 +52,15 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
         Ok(add_reach(&context, &order, managed).await)
     };
     let answer = move |mut managed: Managed| {
-        for range in managed
-            .reach
-            .ranges
-            .iter_mut()
-            .filter(|_| leaves_vcpus_offline)
-        {
+        for range in managed.reach.ranges.iter_mut().filter(|_| leaves_vcpus_offline) {
             range.note_offline_vcpus(vm, is_windows);
         }
         CommandResult::Managed(managed.into())
     };
     if dry_run {
-        return queue::spawn(
-            daemon,
-            work,
-            move |daemon, result: Result<_, ApiProblem>| {
-                queue::finish(daemon, request, result.flatten().map(answer))
-            },
-        );
+        return queue::spawn(daemon, work, move |daemon, result: Result<_, ApiProblem>| {
+            queue::finish(daemon, request, result.flatten().map(answer))
+        });
     }
     let Some(request) = queue::when_free(daemon, request, vm) else {
         return;
@@ -121,10 +107,7 @@ pub(super) fn changes(managed: &Managed) -> Vec<String> {
     let limits = managed.earlier_limits.map(|_| "set the limits".to_owned());
     let prepared = managed.preparation.iter().filter(|prepared| prepared.done);
     let opt_in_or_limits = managed.command.clone().or(limits);
-    opt_in_or_limits
-        .into_iter()
-        .chain(prepared.map(prepare::detail))
-        .collect()
+    opt_in_or_limits.into_iter().chain(prepared.map(prepare::detail)).collect()
 }
 
 /// Whether the last decision knew the opt-in. A decision can have used old tags if /etc/pve was slow.
@@ -147,12 +130,7 @@ async fn manage(
     order: &ManageOrder,
 ) -> Result<Managed, ApiProblem> {
     let (vm, profile) = (order.vm, order.profile.as_deref());
-    let Context {
-        executor,
-        layout,
-        settings,
-        ..
-    } = context;
+    let Context { executor, layout, settings, .. } = context;
     let refused = |why: String| ApiProblem::new(ProblemCode::Conflict, why);
     let failed = |why: OutcomeCause| ApiProblem::new(ProblemCode::Failed, why.to_string());
     let config = executor.config(vm).await;
@@ -226,10 +204,7 @@ async fn manage(
     // Before writing the new tags, check that they would select the VM with the requested profile.
     let lower: Vec<String> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
     let before = now.clone();
-    let mut then = Candidate {
-        tags: &lower,
-        ..now
-    };
+    let mut then = Candidate { tags: &lower, ..now };
     if datacenter.is_registered(&tag) {
         then.member.registered_tags.push(tag.clone());
     }
@@ -250,9 +225,7 @@ async fn manage(
     // A guest that has opted in already only gets another profile.
     let has_own_tag = settings.tagged_profile(&before).is_some();
     store_choice(Chosen::ByTag, !has_own_tag).await?;
-    let set = executor
-        .set_configured_options(vm, &config, &step.qm_options())
-        .await;
+    let set = executor.set_configured_options(vm, &config, &step.qm_options()).await;
     set.map_err(failed)?;
     if *rights == CallerRights::Admin && then.member.is_released {
         let removed = executor.mark_released(vm, false).await;
@@ -327,10 +300,7 @@ mod tests {
     #[test]
     fn manage_refuses_a_vm_that_the_configuration_would_not_select_and_names_the_remedy() {
         let mut settings = Settings::default();
-        let fast = VmSettings {
-            profile: "fast".to_owned(),
-            ..VmSettings::default()
-        };
+        let fast = VmSettings { profile: "fast".to_owned(), ..VmSettings::default() };
         settings.profiles.insert("fast".to_owned(), fast);
         assert_eq!(outcome(&settings, None).unwrap(), "default");
         assert_eq!(outcome(&settings, Some("fast")).unwrap(), "fast");
@@ -338,11 +308,7 @@ mod tests {
         assert_eq!(unknown, "there is no profile \"fats\"");
         let mut excluded = settings.clone();
         excluded.select.exclude = vec![VmId::try_from(101).unwrap().into()];
-        assert!(
-            outcome(&excluded, None)
-                .unwrap_err()
-                .contains("select.exclude")
-        );
+        assert!(outcome(&excluded, None).unwrap_err().contains("select.exclude"));
         let mut trusting = settings.clone();
         trusting.select.trust_tags = TrustTags::Registered;
         let why = outcome(&trusting, None).unwrap_err();

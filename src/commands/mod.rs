@@ -65,14 +65,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
         Command::Reload => reload(daemon, Some(request)),
         Command::Configure { text, digest } => configure::start(daemon, request, text, digest),
         Command::Apply { vmid, .. } => apply::start(daemon, request, vmid),
-        Command::Manage {
-            vmid,
-            profile,
-            limits,
-            in_group,
-            prepare,
-            dry_run,
-        } => {
+        Command::Manage { vmid, profile, limits, in_group, prepare, dry_run } => {
             let order = manage::ManageOrder {
                 vm: vmid,
                 profile,
@@ -87,13 +80,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
         Command::Rightsize { vmid, .. } | Command::UndoRightsize { vmid, .. } => {
             rightsize::start(daemon, request, vmid)
         }
-        Command::Prepare {
-            vmid: vm,
-            undo,
-            deflate_on_oom,
-            only_needed,
-            ..
-        } => {
+        Command::Prepare { vmid: vm, undo, deflate_on_oom, only_needed, .. } => {
             let order = PrepareOrder {
                 vm,
                 deflate_on_oom,

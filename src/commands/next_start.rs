@@ -35,21 +35,13 @@ pub(super) struct NextStarts {
 impl queue::Queue {
     /// The guests with values of this program that wait for a power cycle.
     pub(crate) fn power_cycles(&self) -> Vec<VmId> {
-        let waiting = self
-            .next_starts
-            .found
-            .iter()
-            .filter(|(_, found)| found.waits);
+        let waiting = self.next_starts.found.iter().filter(|(_, found)| found.waits);
         waiting.map(|(vm, _)| *vm).collect()
     }
 
     /// The prepared VMs of this node.
     pub(super) fn prepared_vms(&self) -> Vec<VmId> {
-        let prepared = self
-            .next_starts
-            .found
-            .iter()
-            .filter(|(_, found)| found.is_prepared);
+        let prepared = self.next_starts.found.iter().filter(|(_, found)| found.is_prepared);
         prepared.map(|(vm, _)| *vm).collect()
     }
 
@@ -81,9 +73,7 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
     }
     let mut checked = std::mem::take(&mut daemon.queue().next_starts.checked);
     let due = find_due(daemon, &mut checked);
-    for (vm, _) in checked
-        .extract_if(.., |vm, _| !daemon.guests().is_here(*vm))
-        .collect::<Vec<_>>()
+    for (vm, _) in checked.extract_if(.., |vm, _| !daemon.guests().is_here(*vm)).collect::<Vec<_>>()
     {
         daemon.set_problem(Problem::NextStart(vm), None);
         daemon.queue().next_starts.found.remove(&vm);
@@ -113,9 +103,7 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
             let (found, needs_correction) = found.next().flatten().unzip();
             // The loop of the ranges corrects a managed VM, unless it is locked.
             let is_in_loop = state.is_managed
-                && found
-                    .as_ref()
-                    .is_none_or(|found| !found.is_hibernated_with_pending);
+                && found.as_ref().is_none_or(|found| !found.is_hibernated_with_pending);
             follow_up(daemon, vm, state, found);
             if needs_correction == Some(true) && !is_in_loop {
                 corrections::start(daemon, vm);
@@ -154,19 +142,15 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
             && last.is_some_and(|last| last.has_untried_dimms || !has_dimms(&last.config));
         // The guest agent brings DIMMs online only after the boot.
         let needs_guest_agent = || {
-            let selection = daemon
-                .guests()
-                .candidate(vm)
-                .map(|guest| settings.selection(&guest));
+            let selection = daemon.guests().candidate(vm).map(|guest| settings.selection(&guest));
             matches!(selection, Some(Selection::Managed(own)) if own.guest_agent == GuestAgentUse::Online)
         };
         let is_offline = managed.is_some_and(|state| state.memory.target.is_none())
             && has.is_some_and(|has| has + OFFLINE < config.memory_given());
         let state = GuestState {
             is_managed: managed.is_some(),
-            runs: managed.map_or(others.contains(&vm), |state| {
-                state.memory.reason != Reason::NotRunning
-            }),
+            runs: managed
+                .map_or(others.contains(&vm), |state| state.memory.reason != Reason::NotRunning),
             doubts_dimms: has_dimms(&config)
                 && (has_untried_dimms || is_offline || needs_guest_agent()),
         };
@@ -184,15 +168,7 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
         {
             due.push((vm, state));
             let again = None;
-            checked.insert(
-                vm,
-                Checked {
-                    config,
-                    state,
-                    has_untried_dimms,
-                    again,
-                },
-            );
+            checked.insert(vm, Checked { config, state, has_untried_dimms, again });
         }
     }
     due
@@ -200,9 +176,7 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
 
 /// Reports what a check has `found`. Other parts report the files that a check cannot read.
 fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option<Aftermath>) {
-    if found
-        .as_ref()
-        .is_none_or(|found| found.next_start != NextStart::default())
+    if found.as_ref().is_none_or(|found| found.next_start != NextStart::default())
         && let Some(checked) = daemon.queue().next_starts.checked.get_mut(&vm)
     {
         checked.again = Some(Instant::now() + AGAIN_AFTER);
@@ -214,10 +188,8 @@ fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option
     daemon.queue().next_starts.found.insert(vm, aftermath);
     // Set the problem even if a repair follows: a successful one clears it before it is reported.
     let sentences = found.sentences(vm);
-    daemon.set_problem(
-        Problem::NextStart(vm),
-        (!sentences.is_empty()).then(|| sentences.join("; ")),
-    );
+    daemon
+        .set_problem(Problem::NextStart(vm), (!sentences.is_empty()).then(|| sentences.join("; ")));
 
     if state.is_managed {
         let repair = (!found.repairs.is_empty()).then_some(state.doubts_dimms);

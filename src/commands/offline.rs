@@ -47,18 +47,9 @@ pub(crate) async fn pause(
 ) -> Result<Paused, OfflineError> {
     let _lock = NodeLock::take(layout)?;
     let node = node(layout)?;
-    let order = Command::Pause {
-        scope,
-        reason: reason.clone(),
-    };
+    let order = Command::Pause { scope, reason: reason.clone() };
     let paused = pause::begin(layout.clone(), node.clone(), scope, reason, Actor::Root).await;
-    record(
-        layout,
-        &node,
-        None,
-        order,
-        &paused.clone().map(CommandResult::Paused),
-    );
+    record(layout, &node, None, order, &paused.clone().map(CommandResult::Paused));
     paused.map_err(|problem| OfflineError::Failed(problem.message))
 }
 
@@ -67,13 +58,7 @@ pub(crate) async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed
     let node = node(layout)?;
     let resumed = pause::end(layout.clone(), scope).await;
     let order = Command::Resume { scope };
-    record(
-        layout,
-        &node,
-        None,
-        order,
-        &resumed.clone().map(CommandResult::Resumed),
-    );
+    record(layout, &node, None, order, &resumed.clone().map(CommandResult::Resumed));
     resumed.map_err(|problem| OfflineError::Failed(problem.message))
 }
 
@@ -110,12 +95,7 @@ pub(super) fn context(layout: &Layout, settings: Settings) -> Result<Context, Of
 /// The guest in the form that events use. The command itself reports a configuration that cannot be read.
 pub(super) async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
     let config = executor.config(vm).await.unwrap_or_default();
-    VmRef {
-        id: vm,
-        kind: config.kind(),
-        name: config.name,
-        tags: config.tags,
-    }
+    VmRef { id: vm, kind: config.kind(), name: config.name, tags: config.tags }
 }
 
 /// Releases the guest `vm` of this `kind`, in one attempt. Without `force`, a release that waits for memory is
@@ -129,10 +109,7 @@ pub(crate) async fn release(
 ) -> Result<Reply<Released>, OfflineError> {
     let (settings, faulty) = settings_for_release(layout)?;
     let context = context(layout, settings)?;
-    let about = VmRef {
-        kind,
-        ..vm_ref(&context.executor, vm).await
-    };
+    let about = VmRef { kind, ..vm_ref(&context.executor, vm).await };
     let released = match refusal(&context, kind, vm).await {
         Ok(Some(why)) | Err(why) => Err(ApiProblem::new(ProblemCode::Conflict, why)),
         Ok(None) => restore_or_store(&context, &about, force)
@@ -144,11 +121,7 @@ pub(crate) async fn release(
         Ok(Reply::Waiting(waiting)) => Ok(CommandResult::Waiting(waiting.clone())),
         Err(problem) => Err(problem.clone()),
     };
-    let order = Command::Release {
-        vmid: vm,
-        force,
-        undo_prepare: false,
-    };
+    let order = Command::Release { vmid: vm, force, undo_prepare: false };
     record(layout, &context.node, Some(about), order, &answer);
     let mut released = released.map_err(|problem| OfflineError::Failed(problem.message))?;
     if let Reply::Done(released) = &mut released {
@@ -182,12 +155,7 @@ async fn restore_or_store(
         Ok(finished) => finished,
         Err(Refusal::Waits(wait)) => {
             let id = command_id();
-            let request = StoredRelease {
-                id,
-                by: Actor::Root,
-                since: clock::now(),
-                force,
-            };
+            let request = StoredRelease { id, by: Actor::Root, since: clock::now(), force };
             requests::store(layout, guest.id, request).await?;
             return Ok(Reply::Waiting(Waiting {
                 id,
@@ -200,12 +168,7 @@ async fn restore_or_store(
         Err(why) => return Err(problem(guest.id, why).message),
     };
     if let Some(what) = finished.settings {
-        add(
-            layout,
-            node,
-            Some(guest.clone()),
-            EventKind::Released { what },
-        );
+        add(layout, node, Some(guest.clone()), EventKind::Released { what });
     }
     // Otherwise the daemon would repeat the release at its next start.
     for place in [Place::Disk, Place::Cluster] {
@@ -227,12 +190,7 @@ pub(crate) async fn request_release(
 ) -> Result<ReleaseRequested, OfflineError> {
     let node = node(layout)?;
     let ordered = requests::send_to_owner(layout.clone(), vm, Actor::Root, force).await;
-    let about = VmRef {
-        id: vm,
-        name: VmName::default(),
-        tags: Vec::new(),
-        kind,
-    };
+    let about = VmRef { id: vm, name: VmName::default(), tags: Vec::new(), kind };
     let order = Command::OrderRelease { vmid: vm, force };
     let answer = ordered.clone().map(CommandResult::ReleaseRequested);
     record(layout, &node, Some(about), order, &answer);
@@ -266,9 +224,7 @@ pub(crate) async fn managed_or_changed(layout: &Layout) -> Result<Vec<ToRelease>
     let reduced = reduced_vms(layout, &here).await?;
     reports.remove(&here);
     let is_reported = |vm: VmId, node: &NodeName| {
-        reports
-            .get(node)
-            .is_some_and(|report| report.managed.contains(&vm))
+        reports.get(node).is_some_and(|report| report.managed.contains(&vm))
     };
     let mut guests = Vec::new();
     for (vm, guest) in list.valid_guests() {
@@ -284,12 +240,7 @@ pub(crate) async fn managed_or_changed(layout: &Layout) -> Result<Vec<ToRelease>
             || is_reported(vm, node) && !config.template
             || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No
         {
-            guests.push(ToRelease {
-                vm,
-                kind,
-                node: node.clone(),
-                is_copy,
-            });
+            guests.push(ToRelease { vm, kind, node: node.clone(), is_copy });
         }
     }
     Ok(guests)
@@ -308,9 +259,7 @@ pub(crate) async fn reduced_vms(
         };
         let layout = layout.clone();
         queries.spawn(async move {
-            reduced_balloon(&layout, vm, &VmConfig::parse(&text))
-                .await
-                .map(|has| (vm, has))
+            reduced_balloon(&layout, vm, &VmConfig::parse(&text)).await.map(|has| (vm, has))
         });
     }
     Ok(queries.join_all().await.into_iter().flatten().collect())
@@ -321,10 +270,7 @@ pub(crate) async fn still_reduced_vms(
     layout: &Layout,
     node: &NodeName,
 ) -> Result<BTreeMap<VmId, Mib>, String> {
-    let (files, mut reduced) = (
-        Mounted::new(layout.clone()),
-        reduced_vms(layout, node).await?,
-    );
+    let (files, mut reduced) = (Mounted::new(layout.clone()), reduced_vms(layout, node).await?);
     reduced.retain(|vm, _| matches!(VmFacts::read(&files, *vm), Ok(Some(_))));
     Ok(reduced)
 }
@@ -339,10 +285,7 @@ pub(crate) async fn show_preparations(
     context.files = context.files.for_one_pass();
     let previews = stream::iter(requests).map(|request| prepare::prepare(&context, request, true));
     let previews = previews.buffered(GUESTS_AT_ONCE);
-    Ok(previews
-        .map(|preview| preview.map_err(|problem| problem.message))
-        .collect()
-        .await)
+    Ok(previews.map(|preview| preview.map_err(|problem| problem.message)).collect().await)
 }
 
 /// Makes the settings that [`show_preparation`] shows, or takes them back if this `is_undo`.
@@ -398,12 +341,7 @@ pub(super) fn record(
 
 /// Adds an event to the journal, if the caller has set up logging to it, and to the event log.
 fn add(layout: &Layout, node: &NodeName, vm: Option<VmRef>, kind: EventKind) {
-    let event = Event {
-        at: clock::now(),
-        node: node.clone(),
-        vm,
-        kind,
-    };
+    let event = Event { at: clock::now(), node: node.clone(), vm, kind };
     journal::write(&event);
     // The command has already ended, and an error is already logged.
     let _ = EventLog::new(&layout.data_dir()).add(&event);

@@ -74,12 +74,8 @@ pub(super) async fn begin(
     reason: String,
     by: Actor,
 ) -> Result<Paused, ApiProblem> {
-    let order = Pause::new(
-        &format!("{by} on {node}"),
-        clock::now(),
-        &reason,
-        scope == PauseScope::Cluster,
-    );
+    let order =
+        Pause::new(&format!("{by} on {node}"), clock::now(), &reason, scope == PauseScope::Cluster);
     // The write can hang, so it runs on a thread that may block.
     let write = move || {
         let files = Mounted::new(layout.clone());
@@ -95,10 +91,7 @@ pub(super) async fn begin(
         // Only a pause that can be read back is confirmed.
         let pause = active_pause(&layout, scope)?.ok_or("another command ended the pause")?;
         let until_reboot = refusal.map(|error| of_file(&layout, &error));
-        Ok(Paused {
-            pause,
-            until_reboot,
-        })
+        Ok(Paused { pause, until_reboot })
     };
     let paused = blocking(scope, write).await;
     paused.map_err(|why| failed(format!("the pause of the {scope} is not confirmed: {why}")))
@@ -119,9 +112,7 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Ap
     let was_paused = blocking(scope, remove).await.map_err(unknown)?;
     let still = blocking(other, move || active_pause(&layout, other)).await;
     let still = still.map_err(|why| {
-        failed(format!(
-            "the {scope} has no pause now, but the {other} may have one: {why}"
-        ))
+        failed(format!("the {scope} has no pause now, but the {other} may have one: {why}"))
     })?;
     Ok(Resumed { was_paused, still })
 }

@@ -13,11 +13,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
     let dry_run = request.command.is_dry_run();
     if is_undo && (dry_run || order.deflate_on_oom) {
         let why = "undo cannot be combined with dry_run or deflate_on_oom";
-        return queue::finish(
-            daemon,
-            request,
-            Err(ApiProblem::new(ProblemCode::BadRequest, why)),
-        );
+        return queue::finish(daemon, request, Err(ApiProblem::new(ProblemCode::BadRequest, why)));
     }
     if order.deflate_on_oom && !is_root {
         return queue::finish(daemon, request, Err(problem(vm, Refusal::OnlyRoot)));
@@ -32,9 +28,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
         prepared.map(|prepared| CommandResult::Prepared(prepared.into()))
     };
     if dry_run {
-        return queue::spawn(daemon, work, |daemon, result| {
-            queue::finish(daemon, request, result)
-        });
+        return queue::spawn(daemon, work, |daemon, result| queue::finish(daemon, request, result));
     }
     let Some(request) = queue::when_free(daemon, request, vm) else {
         return;
@@ -61,11 +55,8 @@ pub(super) fn start_automatic(
 ) {
     let context = daemon.context();
     let offline = daemon.guests().vm_readings(vm).and_then(|it| it.offline);
-    let work = async move {
-        run(&context, vm, &mut command, offline)
-            .await
-            .map(|()| command.prepared)
-    };
+    let work =
+        async move { run(&context, vm, &mut command, offline).await.map(|()| command.prepared) };
     queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
         let prepared = match result {
             Ok(prepared) => prepared,
@@ -84,10 +75,7 @@ pub(super) fn start_automatic(
                 records::command_record(offline::command_id(), Actor::Agent, order, &answer);
             daemon.record_event(Some(vm), records::command_event(record));
         }
-        let unknown = prepared
-            .not_known
-            .iter()
-            .map(|what| format!("It is unknown {what}."));
+        let unknown = prepared.not_known.iter().map(|what| format!("It is unknown {what}."));
         let price = format!("With virtio-mem, {}.", VIRTIO_MEM_COSTS.join(". Also, "));
         // Many VMs can get the device at once, and it has the same price in all.
         let is_news = prepared.virtio_mem == Some(VirtioMemChange::Added)
@@ -115,8 +103,7 @@ pub(super) async fn prepare(
 ) -> Result<Prepared, ApiProblem> {
     let mut command = Prepare::new(order, is_preview);
     let ran = run(context, order.vm, &mut command, None).await;
-    ran.map(|()| command.prepared)
-        .map_err(|why| failed(order.vm, why))
+    ran.map(|()| command.prepared).map_err(|why| failed(order.vm, why))
 }
 
 /// Runs `command`, and logs what its answer does not tell.
@@ -141,8 +128,7 @@ pub(super) async fn undo(
 ) -> Result<Prepared, ApiProblem> {
     let mut command = UndoPrepare::new(vm, is_root);
     let ran = run_command(context, vm, &mut command).await;
-    ran.map(|()| command.prepared)
-        .map_err(|why| failed(vm, why))
+    ran.map(|()| command.prepared).map_err(|why| failed(vm, why))
 }
 
 /// The routes of `prepare` report a guest of another node and a silent /etc/pve as failures.
@@ -159,10 +145,7 @@ fn failed(vm: VmId, why: Refusal) -> ApiProblem {
 pub(super) fn detail(prepared: &Prepared) -> String {
     let deflation = (prepared.deflate_on_oom == DeflateOnOom::Added)
         .then(|| "added deflate-on-oom to args".to_owned());
-    let undone = prepared
-        .undone
-        .as_ref()
-        .map(|it| format!("took back {}", it.restored.join(", ")));
+    let undone = prepared.undone.as_ref().map(|it| format!("took back {}", it.restored.join(", ")));
     let set = (prepared.set.iter()).map(|setting| {
         let (option, value) = setting.target();
         format!("{option}: {}", value.unwrap_or("default"))
@@ -172,9 +155,7 @@ pub(super) fn detail(prepared: &Prepared) -> String {
         VirtioMemChange::Added => "added a virtio-mem device to args".to_owned(),
         VirtioMemChange::Removed => "took the virtio-mem device out of args".to_owned(),
     });
-    let slots = prepared
-        .vcpu_slots
-        .map(|count| format!("added {count} vCPU slots to args"));
+    let slots = prepared.vcpu_slots.map(|count| format!("added {count} vCPU slots to args"));
     let parts = [set, slots, device, deflation, undone];
     if prepared.done {
         parts.into_iter().flatten().collect::<Vec<_>>().join("; ")

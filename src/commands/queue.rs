@@ -54,10 +54,7 @@ pub(crate) struct Queue {
     pub(super) waiting: Vec<Request>,
     held: Vec<HeldAnswer>,
     /// The steps that follow the tasks that have ended.
-    steps: (
-        mpsc::UnboundedSender<Continuation>,
-        mpsc::UnboundedReceiver<Continuation>,
-    ),
+    steps: (mpsc::UnboundedSender<Continuation>, mpsc::UnboundedReceiver<Continuation>),
     running_tasks: usize,
     latest_start: Instant,
     /// The last time at which a sender waited for a release.

@@ -79,10 +79,7 @@ struct GuestRanges {
 impl GuestRanges {
     /// Updates the memory that `vm` can count on. That follows the needs of all guests, and is no reason for a new assessment.
     fn follow_node(&mut self, vm: &VmView, node: &CountsOn, now: Instant) {
-        let memory = self
-            .ranges
-            .iter()
-            .position(|range| range.counts_on().is_some());
+        let memory = self.ranges.iter().position(|range| range.counts_on().is_some());
         let (Some(index), Some(&most)) = (memory, node.managed.get(&vm.id)) else {
             return;
         };
@@ -98,10 +95,7 @@ impl GuestRanges {
             range = &ranges[index];
         }
         let uses = vm.memory.need.value().map(|it| it.need);
-        if self
-            .counts_on
-            .is_news(figure, uses.unwrap_or_default(), now)
-        {
+        if self.counts_on.is_news(figure, uses.unwrap_or_default(), now) {
             log(vm.kind(), vm.id, &[range]);
         }
     }
@@ -180,33 +174,19 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     let account = context.last_account();
     let mut ranges = std::mem::take(&mut daemon.queue().ranges);
     let earlier = ranges.settings.replace(Arc::clone(&context.settings));
-    if earlier
-        .as_ref()
-        .is_none_or(|earlier| !Arc::ptr_eq(earlier, &context.settings))
-    {
+    if earlier.as_ref().is_none_or(|earlier| !Arc::ptr_eq(earlier, &context.settings)) {
         warn_of_overrides(daemon, snapshot, earlier.as_deref(), &context.settings);
-        ranges
-            .guests
-            .values_mut()
-            .for_each(|guest| guest.facts = None);
+        ranges.guests.values_mut().for_each(|guest| guest.facts = None);
     }
     warn_of_unused_sections(daemon, &context.settings, &mut ranges.unused_sections);
     log_released(daemon, &context.settings, &mut ranges.released);
-    ranges.guests.retain(|vm, _| {
-        snapshot
-            .vms
-            .get(vm)
-            .is_some_and(|vm| vm.owner == snapshot.node)
-    });
+    ranges.guests.retain(|vm, _| snapshot.vms.get(vm).is_some_and(|vm| vm.owner == snapshot.node));
 
     let now = Instant::now();
     let mut to_assess = Vec::new();
     let mut to_start = Vec::new();
     for vm in snapshot.vms.values().filter(|vm| vm.owner == snapshot.node) {
-        let new = || GuestRanges {
-            is_from_start: earlier.is_none(),
-            ..GuestRanges::default()
-        };
+        let new = || GuestRanges { is_from_start: earlier.is_none(), ..GuestRanges::default() };
         let guest = ranges.guests.entry(vm.id).or_insert_with(new);
         if let Some(account) = &account {
             guest.follow_node(vm, &account.counts_on, now);
@@ -225,10 +205,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
                 && guest.failed.is_none_or(|failed| now >= failed + pause)
                 && may_prepare(vm, *due, snapshot)
         };
-        let mut due = guest
-            .due
-            .into_iter()
-            .chain(guest.repair.map(|_| Due::Repair));
+        let mut due = guest.due.into_iter().chain(guest.repair.map(|_| Due::Repair));
         if let Some(due) = due.find(may_start) {
             if due == Due::Preparation {
                 ranges.preparing.insert(vm.id);
@@ -259,20 +236,12 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         return;
     }
 
-    let Context {
-        files,
-        node,
-        settings,
-        ..
-    } = context;
+    let Context { files, node, settings, .. } = context;
     let files = files.for_one_pass();
     // Other parts report the files and the settings that cannot be used.
     let assess = move |(vm, readings)| {
         let account = || account.clone().ok_or_else(String::new);
-        Some((
-            vm,
-            assess(&files, &node, &settings, vm, readings, account).ok()?,
-        ))
+        Some((vm, assess(&files, &node, &settings, vm, readings, account).ok()?))
     };
     let work = pools::RANGES.run(move || Vec::from_iter(to_assess.into_iter().filter_map(assess)));
     queue::spawn(daemon, work, |daemon, found| {
@@ -339,9 +308,7 @@ fn start(daemon: &mut dyn Daemon, vm: VmId, due: Due, doubts_dimms: bool) {
             guest.failed = failure.as_ref().map(|_| Instant::now());
         }
         if let Some(why) = failure
-            && ranges
-                .logged
-                .is_new(&format!("{vm} {}", without_numbers(&why)))
+            && ranges.logged.is_new(&format!("{vm} {}", without_numbers(&why)))
         {
             let failed = match due {
                 Due::Repair => ": the agent cannot repair its values for the next start",
@@ -376,14 +343,10 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let now = Instant::now();
     let awaits_boot = facts.awaits_boot;
     let has_unknown = awaits_boot
-        || ranges
-            .iter()
-            .any(|range| matches!(range.hindrance, Some(Hindrance::Unknown { .. })));
+        || ranges.iter().any(|range| matches!(range.hindrance, Some(Hindrance::Unknown { .. })));
     guest.unknown_since = has_unknown.then(|| guest.unknown_since.unwrap_or(now));
     // Good news waits for the other resource, so that a boot has one line.
-    let waits = guest
-        .unknown_since
-        .is_some_and(|since| now < since + AGAIN_AFTER);
+    let waits = guest.unknown_since.is_some_and(|since| now < since + AGAIN_AFTER);
 
     let is_plain = ranges.iter().all(ScalingRange::is_plain);
     let is_new_and_plain =
@@ -449,9 +412,7 @@ fn log(kind: GuestKind, vm: VmId, ranges: &[&ScalingRange]) {
         [cpu, memory] if cpu.needs_attention == memory.needs_attention => {
             write(cpu.needs_attention, &ScalingRange::joined(memory, cpu));
         }
-        _ => ranges
-            .iter()
-            .for_each(|range| write(range.needs_attention, &range.text)),
+        _ => ranges.iter().for_each(|range| write(range.needs_attention, &range.text)),
     }
 }
 
@@ -464,11 +425,7 @@ fn warn_of_overrides(
     settings: &Settings,
 ) {
     let guests = daemon.guests();
-    for (vm, limits) in snapshot
-        .limits
-        .iter()
-        .filter(|(vm, _)| guests.is_here(**vm))
-    {
+    for (vm, limits) in snapshot.limits.iter().filter(|(vm, _)| guests.is_here(**vm)) {
         let overridden = |settings: &Settings| match settings.selection(&guests.candidate(*vm)?) {
             Selection::Managed(own) => Some(limits.admin.overridden(&own)),
             _ => None,
@@ -488,12 +445,7 @@ fn warn_of_overrides(
 fn warn_of_unused_sections(daemon: &dyn Daemon, settings: &Settings, warned: &mut BTreeSet<VmId>) {
     let guests = daemon.guests();
     let earlier = std::mem::take(warned);
-    for vm in settings
-        .vms
-        .keys()
-        .copied()
-        .filter(|vm| state_of(daemon, *vm).is_none())
-    {
+    for vm in settings.vms.keys().copied().filter(|vm| state_of(daemon, *vm).is_none()) {
         let why = if guests.exists(vm) {
             let guest = guests.candidate(vm).filter(|_| guests.is_here(vm));
             guest.and_then(|guest| settings.unused_section(&guest))
@@ -516,20 +468,15 @@ fn log_released(daemon: &dyn Daemon, settings: &Settings, logged: &mut BTreeSet<
     let guests = daemon.guests();
     let is_selected = |vm: &VmId| {
         guests.is_here(*vm)
-            && guests
-                .candidate(*vm)
-                .is_some_and(|guest| settings.is_released_but_listed(&guest))
+            && guests.candidate(*vm).is_some_and(|guest| settings.is_released_but_listed(&guest))
     };
     let released = BTreeSet::from_iter(guests.released().filter(is_selected));
     let new = Vec::from_iter(released.difference(logged).copied());
     match new[..] {
         [] => {}
-        [vm] => tracing::info!(
-            VMID = vm.get(),
-            "{} {vm} {}",
-            daemon.kind_of(vm),
-            stays_released(vm)
-        ),
+        [vm] => {
+            tracing::info!(VMID = vm.get(), "{} {vm} {}", daemon.kind_of(vm), stays_released(vm))
+        }
         _ => tracing::info!("{}", present::stay_released(&new)),
     }
     *logged = released;

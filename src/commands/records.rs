@@ -57,14 +57,7 @@ pub(super) fn command_record(
         }
         _ => false,
     };
-    CommandRecord {
-        id,
-        by,
-        order,
-        outcome,
-        detail,
-        is_pending,
-    }
+    CommandRecord { id, by, order, outcome, detail, is_pending }
 }
 
 /// The event for `record`. Text from outside is reduced to one clean line.
@@ -75,9 +68,7 @@ pub(super) fn command_event(mut record: CommandRecord) -> EventKind {
         Command::Hint { reason, name, .. } => vec![reason, name],
         Command::Manage { profile, .. } => profile.iter_mut().collect(),
         Command::Withdraw { name, by, .. } => {
-            *by = by
-                .take()
-                .map(|by| sanitize(&by.to_string(), REASON_MAX).into());
+            *by = by.take().map(|by| sanitize(&by.to_string(), REASON_MAX).into());
             name.iter_mut().collect()
         }
         Command::Apply { expect, .. } => {
@@ -98,11 +89,7 @@ fn outcome(result: &Result<CommandResult, ApiProblem>) -> (CommandOutcome, Strin
     match result {
         Ok(CommandResult::Applied(changes)) => {
             let all = changes.iter().all(|done| done.outcome == Outcome::Applied);
-            let outcome = if all {
-                CommandOutcome::Done
-            } else {
-                CommandOutcome::Failed
-            };
+            let outcome = if all { CommandOutcome::Done } else { CommandOutcome::Failed };
             (outcome, detail::applied(changes))
         }
         Ok(CommandResult::Waiting(waiting)) => (CommandOutcome::Waiting, waiting.why.clone()),

@@ -48,11 +48,7 @@ fn accept(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     if daemon.queue().is_closed {
         return queue::finish(daemon, request, Err(queue::not_started()));
     }
-    let sender = Sender {
-        id: request.id,
-        by: request.by,
-        caller: Some(request.reply),
-    };
+    let sender = Sender { id: request.id, by: request.by, caller: Some(request.reply) };
     match request.command {
         Command::Release { force, .. } => step(daemon, vm, Input::Request { sender, force }),
         _ => step(daemon, vm, Input::Cancel(sender)),
@@ -120,11 +116,7 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
                     if !matches!(end, Ok(AttemptEnd::Waits(MemoryWait::NodeLacks(_)))) {
                         daemon.drop_readings(vm);
                     }
-                    step(
-                        daemon,
-                        vm,
-                        Input::Ended(end.unwrap_or_else(AttemptEnd::Failed)),
-                    );
+                    step(daemon, vm, Input::Ended(end.unwrap_or_else(AttemptEnd::Failed)));
                 });
             }
             Effect::RemoveRequest(place) => {
@@ -146,10 +138,7 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
 
 fn show_releases(daemon: &mut dyn Daemon) {
     let releases = daemon.activity().open_releases(|vm| daemon.kind_of(vm));
-    if daemon
-        .state()
-        .is_some_and(|state| state.releases != releases)
-    {
+    if daemon.state().is_some_and(|state| state.releases != releases) {
         daemon.change_state(&|state| state.releases.clone_from(&releases));
     }
 }

@@ -14,15 +14,9 @@ use super::{Context, Daemon, NodeLock, queue, records};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     let (context, command) = (daemon.context(), request.command.clone());
-    let work = async move {
-        carry_out(&context, vm, &command)
-            .await
-            .map(CommandResult::SizesSet)
-    };
+    let work = async move { carry_out(&context, vm, &command).await.map(CommandResult::SizesSet) };
     if request.command.is_dry_run() {
-        return queue::spawn(daemon, work, |daemon, result| {
-            queue::finish(daemon, request, result)
-        });
+        return queue::spawn(daemon, work, |daemon, result| queue::finish(daemon, request, result));
     }
     let Some(request) = queue::when_free(daemon, request, vm) else {
         return;
@@ -77,22 +71,14 @@ fn orders(command: &Command) -> Result<Vec<Resize>, ApiProblem> {
         Command::Rightsize { cpu: Some(cpu), .. } if cpu == 0 || cpu > CORES.end().floor() => {
             Err(outside("cpu", Amount::vcpus(1), (*CORES.end()).into()))
         }
-        Command::Rightsize {
-            memory: Some(memory),
-            ..
-        } if !MEMORY.contains(&memory) => Err(outside(
-            "memory",
-            (*MEMORY.start()).into(),
-            (*MEMORY.end()).into(),
-        )),
+        Command::Rightsize { memory: Some(memory), .. } if !MEMORY.contains(&memory) => {
+            Err(outside("memory", (*MEMORY.start()).into(), (*MEMORY.end()).into()))
+        }
         Command::Rightsize { cpu, memory, .. } => {
             let sizes = [cpu.map(Amount::vcpus), memory.map(Amount::Memory)];
             Ok(sizes.into_iter().flatten().map(Resize::To).collect())
         }
-        Command::UndoRightsize {
-            resource: Some(resource),
-            ..
-        } => Ok(vec![Resize::Undo(resource)]),
+        Command::UndoRightsize { resource: Some(resource), .. } => Ok(vec![Resize::Undo(resource)]),
         _ => Ok(Resource::ALL.map(Resize::Undo).to_vec()),
     }
 }

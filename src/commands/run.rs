@@ -37,14 +37,7 @@ pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
 ) -> Result<(), Refusal> {
     let (mut readings, mut commitment) = (CommandReadings::default(), None);
     loop {
-        let plan = next_plan(
-            context,
-            vm,
-            command,
-            offline,
-            &mut readings,
-            &mut commitment,
-        );
+        let plan = next_plan(context, vm, command, offline, &mut readings, &mut commitment);
         let (guest, plan) = plan.await?;
         let guest = Arc::new(guest);
         for step in &plan.steps {
@@ -120,8 +113,7 @@ pub(super) async fn with_inputs<T: Send + 'static>(
     let (files, node) = (context.files.clone(), context.node.clone());
     let settings = Arc::clone(&context.settings);
     let read = pools::PLANS.run(move || read_inputs(&files, &node, &settings, vm, &readings, work));
-    read.await
-        .map_err(|why| Refusal::Unavailable(format!("cannot read /etc/pve: {why}")))?
+    read.await.map_err(|why| Refusal::Unavailable(format!("cannot read /etc/pve: {why}")))?
 }
 
 /// The blocking part of [`with_inputs`].
@@ -187,10 +179,9 @@ pub(super) fn problem(vm: VmId, refusal: Refusal) -> ApiProblem {
         Refusal::Unavailable(why) => (ProblemCode::Unavailable, why),
         Refusal::Failed(why) => (ProblemCode::Failed, why),
         Refusal::Waits(wait) => (ProblemCode::Conflict, wait.sentence()),
-        Refusal::Needs(reading) => (
-            ProblemCode::Failed,
-            format!("the reading {reading:?} is missing"),
-        ),
+        Refusal::Needs(reading) => {
+            (ProblemCode::Failed, format!("the reading {reading:?} is missing"))
+        }
         Refusal::OnlyRoot => (
             ProblemCode::Forbidden,
             format!(

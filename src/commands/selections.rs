@@ -29,9 +29,7 @@ pub(super) fn compare_if_due(daemon: &mut dyn Daemon) {
     if daemon.state().is_none() || daemon.not_quorate().is_some() || daemon.queue().is_closed {
         return;
     }
-    let Context {
-        layout, settings, ..
-    } = daemon.context();
+    let Context { layout, settings, .. } = daemon.context();
     let prepared = daemon.queue().prepared_vms();
     let last = &mut daemon.queue().selections.last;
     if last.as_ref().is_some_and(|(at, used, vms)| {
@@ -41,10 +39,7 @@ pub(super) fn compare_if_due(daemon: &mut dyn Daemon) {
     }
     *last = Some((Instant::now(), Arc::clone(&settings), prepared));
     let guests = Vec::from_iter(
-        daemon
-            .guests()
-            .local_guests()
-            .filter_map(|guest| Some((guest.id, guest.config.ok()?))),
+        daemon.guests().local_guests().filter_map(|guest| Some((guest.id, guest.config.ok()?))),
     );
     let work = pools::SELECTION.run(move || {
         let guests = guests.iter().map(|(vm, config)| (*vm, &**config));
@@ -66,16 +61,11 @@ fn report(daemon: &mut dyn Daemon, mut found: SelectionDifferences) {
     }
     last.logged = warning;
     found.only_there.retain(|vm, _| prepared.contains(vm));
-    for vm in std::mem::replace(
-        &mut last.not_selected,
-        found.only_there.keys().copied().collect(),
-    ) {
+    for vm in std::mem::replace(&mut last.not_selected, found.only_there.keys().copied().collect())
+    {
         daemon.set_problem(Problem::NotSelected(vm), None);
     }
     for (vm, node) in found.only_there {
-        daemon.set_problem(
-            Problem::NotSelected(vm),
-            Some(present::selected_only_there(&node)),
-        );
+        daemon.set_problem(Problem::NotSelected(vm), Some(present::selected_only_there(&node)));
     }
 }

@@ -27,10 +27,7 @@ pub(super) async fn check_opt_out(
     let datacenter = read_datacenter(layout, vm).await?;
     // A release follows its guest to another node, so the tags count wherever the guest is.
     for config in read_configs(layout, BTreeSet::from([vm])).await? {
-        if settings
-            .select
-            .manages_by_list(&datacenter.candidate(vm, &config))
-        {
+        if settings.select.manages_by_list(&datacenter.candidate(vm, &config)) {
             let why = format!(
                 "the configuration file manages {} {vm}, whatever its tags: its release needs Sys.Modify on /",
                 config.kind()

@@ -53,13 +53,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
             );
             ApiProblem::new(ProblemCode::Unavailable, why)
         };
-        finish(
-            daemon,
-            request,
-            vm,
-            changed.map_err(unavailable).flatten(),
-            refused,
-        );
+        finish(daemon, request, vm, changed.map_err(unavailable).flatten(), refused);
     });
 }
 
@@ -84,17 +78,9 @@ fn finish(
             let known = daemon.state().and_then(|state| state.vm(vm));
             let allow = known.map(|vm| vm.allow).unwrap_or_default();
             let limits = limits.allowed(&allow);
-            CommandResult::Limited(Box::new(LimitsSet {
-                vmid: vm,
-                limits,
-                allow,
-            }))
+            CommandResult::Limited(Box::new(LimitsSet { vmid: vm, limits, allow }))
         }
-        _ => CommandResult::Hinted(Hinted {
-            vmid: vm,
-            hints,
-            refused,
-        }),
+        _ => CommandResult::Hinted(Hinted { vmid: vm, hints, refused }),
     };
     daemon.queue().needs_decision |= changed.is_ok();
     match changed {
@@ -126,12 +112,10 @@ fn check_command(
         return Err(ApiProblem::new(ProblemCode::Conflict, why));
     }
     match command {
-        Command::Hint {
-            at_least, lasts, ..
-        } => check_hint(kind, vm, at_least, *lasts, state),
-        Command::Limit {
-            cpu, memory, until, ..
-        } => check_limits(kind, vm, (*cpu, *memory), *until, state, now).map(|()| Vec::new()),
+        Command::Hint { at_least, lasts, .. } => check_hint(kind, vm, at_least, *lasts, state),
+        Command::Limit { cpu, memory, until, .. } => {
+            check_limits(kind, vm, (*cpu, *memory), *until, state, now).map(|()| Vec::new())
+        }
         _ => check_here(vm, state).map(|()| Vec::new()),
     }
 }
@@ -193,13 +177,7 @@ fn apply_user_command(
         check_owner(of_memory.map(|limit| &limit.by), "the limits of the memory")
     };
     match command {
-        Command::Hint {
-            vmid,
-            at_least,
-            lasts,
-            reason,
-            name,
-        } => {
+        Command::Hint { vmid, at_least, lasts, reason, name } => {
             let hint = |at_least: Amount| Hint {
                 vm: vmid,
                 at_least,
@@ -219,9 +197,7 @@ fn apply_user_command(
                 return Err(ApiProblem::new(ProblemCode::Conflict, why));
             }
         }
-        Command::Withdraw {
-            resource, name, by, ..
-        } => {
+        Command::Withdraw { resource, name, by, .. } => {
             check_owner(by.as_ref(), "these hints")?;
             hints.retain(|hint| {
                 let is_meant = resource.is_none_or(|resource| hint.at_least.resource() == resource)
@@ -230,9 +206,7 @@ fn apply_user_command(
                 !is_meant || is_protected(&hint.by)
             });
         }
-        Command::Limit {
-            cpu, memory, until, ..
-        } => {
+        Command::Limit { cpu, memory, until, .. } => {
             // A resource that the command does not name keeps its limit.
             check_limit_owners(limits, cpu.is_some(), memory.is_some())?;
             limits.cpu = cpu.map(|cpu| limit(cpu, until, by)).or(limits.cpu.take());
@@ -253,12 +227,7 @@ fn apply_user_command(
 }
 
 fn limit<T>(asked: RequestedLimits<T>, until: Option<Moment>, by: &Actor) -> UserLimit<T> {
-    UserLimit {
-        min: asked.min,
-        max: asked.max,
-        until,
-        by: by.clone(),
-    }
+    UserLimit { min: asked.min, max: asked.max, until, by: by.clone() }
 }
 
 #[cfg(test)]
@@ -291,10 +260,7 @@ mod tests {
         assert!(!there.is_empty(), "the file stays without a valid hint");
         let known = |at| is_known(&there.valid_at(at), first.as_ref());
         assert_eq!(known(NOW + KEY_LIFETIME), Ok(true));
-        assert_eq!(
-            known(NOW + KEY_LIFETIME + Duration::from_secs(1)),
-            Ok(false)
-        );
+        assert_eq!(known(NOW + KEY_LIFETIME + Duration::from_secs(1)), Ok(false));
         let other = is_known(&there, key("build 7", "[]").as_ref());
         assert_eq!(other.unwrap_err().code, ProblemCode::Conflict);
     }

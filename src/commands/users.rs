@@ -112,10 +112,7 @@ impl From<Denied> for NotChanged {
             Denied::State(OutcomeCause::LeftNode(_)) => ProblemCode::Conflict,
             _ => ProblemCode::Failed,
         };
-        Self(ApiProblem::new(
-            code,
-            format!("nothing was changed: {denied}"),
-        ))
+        Self(ApiProblem::new(code, format!("nothing was changed: {denied}")))
     }
 }
 
@@ -136,9 +133,8 @@ mod tests {
         users.refresh(|_| true);
         let mut readings = crate::fixture::readings_with([vm(101), vm(102), vm(103)]);
         users.fill_in(&mut readings);
-        let unreadable: Vec<_> = (readings.vms.values())
-            .map(|vm| vm.unreadable.clone().unwrap_or_default())
-            .collect();
+        let unreadable: Vec<_> =
+            (readings.vms.values()).map(|vm| vm.unreadable.clone().unwrap_or_default()).collect();
         assert!(unreadable[0].contains("remove /etc/pve/vm-autoscale/users/101.json"));
         assert_eq!(unreadable[1..], ["", ""]);
     }

@@ -116,9 +116,7 @@ impl Agent {
         }
         let executor = Executor::new(layout.clone(), node.clone(), qm);
         executor.record_in_notes(config.settings.record_in_notes);
-        let address_bits = DimmLimits::read(&layout)
-            .address_bits
-            .unwrap_or(USUAL_ADDRESS_BITS);
+        let address_bits = DimmLimits::read(&layout).address_bits.unwrap_or(USUAL_ADDRESS_BITS);
         let process = Process {
             address_bits,
             layout,
@@ -145,10 +143,7 @@ impl Agent {
 
     /// Reads the node and its VMs for the first time, and opens the sockets.
     pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
-        self.saves = self
-            .process
-            .writes()
-            .then(|| GuardedSaves::start(&self.process));
+        self.saves = self.process.writes().then(|| GuardedSaves::start(&self.process));
         self.recover().await;
         if self.process.writes() {
             let Process { layout, node, .. } = &self.process;
@@ -161,16 +156,13 @@ impl Agent {
             vm.unreadable.is_some()
                 || self.config.settings.selection(&vm.candidate()) != Selection::No
         };
-        let managed = readings
-            .vms
-            .values()
-            .filter(|vm| vm.owner == process.node && is_selected(vm));
+        let managed =
+            readings.vms.values().filter(|vm| vm.owner == process.node && is_selected(vm));
         records.record_start(managed.count(), &self.config);
         if process.writes() {
             records.start_samples(&process.layout);
             self.commands.begin_corrections(&process.layout);
-            self.services
-                .open(process, &self.config, records, &mut self.commands);
+            self.services.open(process, &self.config, records, &mut self.commands);
         }
         Ok(())
     }
@@ -187,9 +179,7 @@ impl Agent {
         let began = Instant::now();
         let (snapshot, mut plan) = self.decide().await;
         if self.process.writes() {
-            self.changes
-                .executor
-                .bring_online(&snapshot, &self.config.settings);
+            self.changes.executor.bring_online(&snapshot, &self.config.settings);
             self.announce_returns(&plan);
             // No later tick would let a container grow into its gap.
             if self.process.options.once {
@@ -197,8 +187,7 @@ impl Agent {
             }
             self.changes.executor.keep_hard_limits(&snapshot, &plan);
             self.changes.executor.keep_oom_scores(&snapshot, &plan);
-            self.huge_pages
-                .follow(&self.process.layout, &snapshot, &plan);
+            self.huge_pages.follow(&self.process.layout, &snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.inputs.observer.follow_decision(&snapshot, &plan);
             for (vm, update) in &plan.upkeep.file_updates {
@@ -215,9 +204,7 @@ impl Agent {
         commands::decided(self, &of_managed(&snapshot, &plan), plan.recommended);
         let (settings, records) = (&self.config.settings, &mut self.records);
         self.services.export_metrics(records, &settings.metrics);
-        records
-            .ticks
-            .record_tick(due, began, settings.check_interval);
+        records.ticks.record_tick(due, began, settings.check_interval);
     }
 
     /// Names the guests that have opted out since the last tick, and are below their configured memory.
@@ -239,11 +226,7 @@ impl Agent {
 
     /// Names a guest that stays below its configured `size` after the agent's stop, unless pvestatd looks after it.
     fn warn_of_reduced(&self, vm: VmId, size: Mib) {
-        if self
-            .guests()
-            .config(vm)
-            .is_some_and(|config| !config.auto_ballooning().can_lower())
-        {
+        if self.guests().config(vm).is_some_and(|config| !config.auto_ballooning().can_lower()) {
             let guest = self.guests().vm_ref(vm);
             tracing::warn!(
                 VMID = vm.get(),
@@ -259,8 +242,7 @@ impl Agent {
         let mut readings = self.observe().await;
         let findings = self.cluster_round(&readings).await;
         let (settings, samples) = (&self.config.settings, self.records.samples.as_ref());
-        self.inputs
-            .complete(&mut readings, &self.process.layout, settings, samples);
+        self.inputs.complete(&mut readings, &self.process.layout, settings, samples);
         self.commands.account.fill_in(&mut readings);
         if let Some(saves) = &mut self.saves {
             let fault = saves.check(&self.process);
@@ -284,9 +266,7 @@ impl Agent {
     }
 
     async fn observe(&mut self) -> Readings {
-        self.inputs
-            .observer
-            .also_read(self.learning.learned.possibly_reduced());
+        self.inputs.observer.also_read(self.learning.learned.possibly_reduced());
         let (settings, activity) = (&self.config.settings, &mut self.changes.activity);
         let readings = self.inputs.read(settings, activity).await;
         let observer = &mut self.inputs.observer;
@@ -342,8 +322,7 @@ impl Agent {
         self.services.note_pve_silence(&mut self.records);
         let (settings, guests) = (&self.config.settings, &self.inputs.observer);
         let managed = of_managed(snapshot, plan);
-        self.records
-            .record_decision(&managed, plan, settings, guests);
+        self.records.record_decision(&managed, plan, settings, guests);
         if !self.process.writes() {
             for change in &plan.changes {
                 tracing::info!(
@@ -449,9 +428,7 @@ impl Agent {
         self.drop_readings(vm);
         if done.outcome.moved() {
             let (done, learned) = (done.clone(), self.learning.packed(vm));
-            self.inputs
-                .cluster
-                .queue_change(AppliedChange { done, learned });
+            self.inputs.cluster.queue_change(AppliedChange { done, learned });
         } else if let Outcome::Undone(_) = done.outcome {
             self.share_holds(vm);
         }
@@ -483,19 +460,15 @@ impl Agent {
 
             // Each resource of a VM is changed at most once in this run.
             let resource = |change: &Change| (change.vm, change.method.resource());
-            plan.changes
-                .retain(|change| !tried.contains(&resource(change)));
+            plan.changes.retain(|change| !tried.contains(&resource(change)));
             let decided = self.state_after(&snapshot, &plan);
             if !self.process.writes() {
                 self.inputs.programs.stop().await;
                 return decided;
             }
 
-            self.changes
-                .executor
-                .bring_online(&snapshot, &self.config.settings);
-            self.huge_pages
-                .follow(&self.process.layout, &snapshot, &plan);
+            self.changes.executor.bring_online(&snapshot, &self.config.settings);
+            self.huge_pages.follow(&self.process.layout, &snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.publish(&snapshot, &plan);
             self.records.state.write_due();
@@ -515,10 +488,7 @@ impl Agent {
     /// Updates the files that must follow the sizes after `plan`, because no later tick does.
     async fn update_files_once(&mut self, plan: &Plan) {
         let mut updates = plan.upkeep.file_updates.clone();
-        let has_moved = plan
-            .changes
-            .iter()
-            .any(|change| plan.live.live_size(change).is_some());
+        let has_moved = plan.changes.iter().any(|change| plan.live.live_size(change).is_some());
         // Ending auto-ballooning and writing the size are two updates.
         for decides_again in [has_moved, has_moved, false] {
             for (vm, update) in std::mem::take(&mut updates) {
@@ -590,11 +560,7 @@ impl Agent {
             let tags = self.guests().vm_ref(vm).tags;
             let restore = async {
                 let slot = executor.free_slot(true)?;
-                executor
-                    .update_file(vm, FileUpdate::RestoreBalloon, &tags, slot)
-                    .await
-                    .result
-                    .ok()
+                executor.update_file(vm, FileUpdate::RestoreBalloon, &tags, slot).await.result.ok()
             };
             if !matches!(timeout_at(deadline, restore).await, Ok(Some(()))) {
                 tracing::warn!(
@@ -654,8 +620,6 @@ fn of_managed<'a>(snapshot: &'a Snapshot, plan: &Plan) -> Cow<'a, Snapshot> {
         return Cow::Borrowed(snapshot);
     }
     let mut managed = snapshot.clone();
-    managed
-        .vms
-        .retain(|vm, _| plan.verdict(*vm, Resource::Cpu).is_some());
+    managed.vms.retain(|vm, _| plan.verdict(*vm, Resource::Cpu).is_some());
     Cow::Owned(managed)
 }

@@ -31,10 +31,7 @@ impl Certificates {
     pub(super) fn open(layout: &Layout) -> io::Result<Self> {
         let path = layout.web_socket();
         let listener = api::listen(&path)?;
-        Ok(Self {
-            path,
-            handing: tokio::spawn(hand_over(listener, layout.clone())),
-        })
+        Ok(Self { path, handing: tokio::spawn(hand_over(listener, layout.clone())) })
     }
 }
 
@@ -56,10 +53,7 @@ async fn hand_over(listener: UnixListener, layout: Layout) {
             continue;
         }
         let layout = layout.clone();
-        let text = match pools::WEB_CERTIFICATE
-            .run(move || page_certificate(&layout))
-            .await
-        {
+        let text = match pools::WEB_CERTIFICATE.run(move || page_certificate(&layout)).await {
             Ok(Ok(certificate)) => certificate,
             Ok(Err(e)) => format!("! {e}"),
             Err(_) => "! /etc/pve does not answer".to_owned(),

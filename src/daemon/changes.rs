@@ -21,10 +21,7 @@ use vm_autoscale_observe::Observer;
 pub(super) struct Changes {
     pub(super) executor: Executor,
     pub(super) activity: Activity,
-    reports: (
-        mpsc::UnboundedSender<ExecutorUpdate>,
-        mpsc::UnboundedReceiver<ExecutorUpdate>,
-    ),
+    reports: (mpsc::UnboundedSender<ExecutorUpdate>, mpsc::UnboundedReceiver<ExecutorUpdate>),
     /// The time at which the changes of each VM were started, and their [`unplug_time`].
     begun: BTreeMap<VmId, (Instant, Duration)>,
     /// The reasons for the next tick.
@@ -85,8 +82,7 @@ impl Changes {
 
     /// See [`LineChecks::follow`].
     pub(super) fn check_lines(&mut self, plan: &Plan, guests: &Observer) {
-        self.line_checks
-            .follow(plan, guests, &self.activity, &self.executor);
+        self.line_checks.follow(plan, guests, &self.activity, &self.executor);
     }
 
     /// Starts the changes of one VM that an admin has ordered.

@@ -41,15 +41,9 @@ pub(super) fn load(state: &State) -> Load {
         };
         let known = state.vms.iter().filter_map(of);
         let (need, allocation) = known.reduce(|all, one| (all.0 + one.0, all.1 + one.1))?;
-        Some(LoadSum {
-            need: resource.amount(need),
-            allocation: resource.amount(allocation),
-        })
+        Some(LoadSum { need: resource.amount(need), allocation: resource.amount(allocation) })
     };
-    Load {
-        guests: state.vms.len(),
-        sums: Resource::ALL.into_iter().filter_map(sum).collect(),
-    }
+    Load { guests: state.vms.len(), sums: Resource::ALL.into_iter().filter_map(sum).collect() }
 }
 
 /// The data of the thread that may block.
@@ -214,9 +208,7 @@ impl ClusterWorker {
         work: impl FnOnce(&mut Worker) -> RoundResult + Send + 'static,
     ) -> Option<RoundResult> {
         let worker = Arc::clone(&self.worker);
-        self.job
-            .run_within(limit, move || work(&mut lock(&worker)))
-            .await
+        self.job.run_within(limit, move || work(&mut lock(&worker))).await
     }
 
     /// Turns the result of the worker into findings. `found` is `None` if the worker is late.
@@ -229,10 +221,8 @@ impl ClusterWorker {
                         self.silent = false;
                         let findings = view.findings(&self.vms, self.pause.clone());
                         self.known = findings.clone();
-                        self.last = Some(LastRound {
-                            at: Instant::now(),
-                            covered: self.covers.clone(),
-                        });
+                        self.last =
+                            Some(LastRound { at: Instant::now(), covered: self.covers.clone() });
                         return (view, findings);
                     }
                     Err(why) => {
@@ -244,10 +234,7 @@ impl ClusterWorker {
             // The worker is late. The previous findings apply while they are valid.
             None => match self.last_round() {
                 Some(last) => {
-                    return (
-                        View::default(),
-                        last.findings_for(self.known.clone(), &self.vms),
-                    );
+                    return (View::default(), last.findings_for(self.known.clone(), &self.vms));
                 }
                 None => format!(
                     "the cluster file system has not answered for {} s",
@@ -317,10 +304,7 @@ impl Worker {
 
     /// Lists the managed guests in the report. Other nodes cannot derive them, because each node has its own settings.
     fn report_managed(&self, round: &mut Round) {
-        let own = round
-            .vms
-            .iter()
-            .filter(|it| it.1.owner == *self.member.node());
+        let own = round.vms.iter().filter(|it| it.1.owner == *self.member.node());
         round.report.managed = own.map(|(vm, _)| *vm).collect();
     }
 

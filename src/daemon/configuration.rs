@@ -52,10 +52,7 @@ pub(super) struct Configuration {
 impl Configuration {
     pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
         let mut watcher = Job::default();
-        let known = match watcher
-            .run_within(FIRST_READ_LIMIT, cluster_file_reader(layout))
-            .await
-        {
+        let known = match watcher.run_within(FIRST_READ_LIMIT, cluster_file_reader(layout)).await {
             Some(Ok(text)) => SharedSettings::Text(text),
             Some(Err(why)) => SharedSettings::Unread(why.to_string()),
             None => {

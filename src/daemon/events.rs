@@ -101,9 +101,7 @@ impl EventSinks {
             notifier,
             failures: self.failures.clone(),
         };
-        self.writer = Some(Writer::start(WAITING, move |task| {
-            recipients.carry_out(task)
-        }));
+        self.writer = Some(Writer::start(WAITING, move |task| recipients.carry_out(task)));
     }
 
     /// Passes an event to all recipients. Does not wait.
@@ -134,8 +132,7 @@ impl EventSinks {
             }
             Some(()) => {}
             None => {
-                self.failures
-                    .count(Boundary::Disk, "the disk does not answer");
+                self.failures.count(Boundary::Disk, "the disk does not answer");
                 self.lost = self.lost.saturating_add(1);
                 let line = "the disk does not answer: from now on events reach the journal only";
                 self.warnings.warn(line);

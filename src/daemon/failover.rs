@@ -108,10 +108,7 @@ impl Tick<'_> {
     /// The memory that `rightsize` would set, if that is a cut. The report knows the exclusions and the minimums.
     fn recommended(&self, vm: VmId) -> Option<Mib> {
         let memory = &self.report.as_ref()?.guest(vm)?.memory;
-        memory
-            .advised
-            .filter(|size| Some(*size) < memory.configured)
-            .map(Mib::from_f64)
+        memory.advised.filter(|size| Some(*size) < memory.configured).map(Mib::from_f64)
     }
 
     fn running(&self) -> Vec<LocalGuest> {
@@ -129,21 +126,14 @@ impl FailoverWatch {
     pub(super) async fn resume(layout: &Layout, node: &NodeName) -> Self {
         let (files, path) = (Mounted::new(layout.clone()), report_path(node));
         let read = pools::FAILOVER.run(move || AgentReport::decode(files.read(&path).ok()??).ok());
-        let Ok(Ok(Some(AgentReport {
-            offer: Some(offer),
-            written,
-            ..
-        }))) = tokio::time::timeout(RESUMES_WITHIN, read).await
+        let Ok(Ok(Some(AgentReport { offer: Some(offer), written, .. }))) =
+            tokio::time::timeout(RESUMES_WITHIN, read).await
         else {
             return Self::default();
         };
         Self {
             own_peaks: offer.own_peaks.clone(),
-            balloons: offer
-                .guests
-                .iter()
-                .map(|it| (it.vmid, it.least.map(|_| written)))
-                .collect(),
+            balloons: offer.guests.iter().map(|it| (it.vmid, it.least.map(|_| written))).collect(),
             has_warned: offer.has_warned,
             offer: Some(offer),
             ..Self::default()
@@ -178,11 +168,8 @@ impl FailoverWatch {
     }
 
     fn start_reading(&mut self, tick: &Tick<'_>, now: Instant) {
-        let (layout, node, running) = (
-            tick.layout.clone(),
-            tick.snapshot.node.clone(),
-            tick.running(),
-        );
+        let (layout, node, running) =
+            (tick.layout.clone(), tick.snapshot.node.clone(), tick.running());
         // A guest that is missing from one reading keeps its peak.
         self.peaks.retain(|vm, (_, at)| {
             running.iter().any(|guest| guest.id == *vm)
@@ -215,21 +202,14 @@ impl FailoverWatch {
             Ok(Some(reading)) => {
                 self.note_own_use(reading.own_use, snapshot.at);
                 self.counted = reading.counted;
-                (self.peaks).extend(
-                    reading
-                        .peaks
-                        .into_iter()
-                        .map(|(vm, peak)| (vm, (peak, now))),
-                );
+                (self.peaks).extend(reading.peaks.into_iter().map(|(vm, peak)| (vm, (peak, now))));
                 self.offered = None;
                 reading.cluster
             }
             Ok(None) => {
                 (self.own_use, self.offer, self.answer) = Default::default();
                 let open = std::mem::take(&mut self.warnings).open;
-                return open
-                    .into_keys()
-                    .for_each(|it| problems.set_problem(it, None));
+                return open.into_keys().for_each(|it| problems.set_problem(it, None));
             }
             Err(why) => Err(why),
         };
@@ -259,10 +239,7 @@ impl FailoverWatch {
         now: Instant,
     ) {
         let warnings = &mut self.warnings;
-        warnings
-            .open
-            .keys()
-            .for_each(|it| problems.set_problem(it.clone(), None));
+        warnings.open.keys().for_each(|it| problems.set_problem(it.clone(), None));
         warnings.follow_nodes(&findings.nodes, here, self.has_warned, now);
         warnings.judge(&findings.answer, |it| problems.is_reported(it), now);
         self.has_warned &= !warnings.open.is_empty();
@@ -282,8 +259,7 @@ impl FailoverWatch {
     fn note_own_use(&mut self, measured: Option<Mib>, at: Moment) {
         if let Some(measured) = measured {
             let Mib(used) = measured.min(self.own_use.replace(measured).unwrap_or(measured));
-            self.own_peaks
-                .note(at, Mib(used.next_multiple_of(OWN_USE_STEP)));
+            self.own_peaks.note(at, Mib(used.next_multiple_of(OWN_USE_STEP)));
         }
     }
 
@@ -292,10 +268,8 @@ impl FailoverWatch {
         let Some(own_use) = self.own_use.and(self.own_peaks.highest()) else {
             return;
         };
-        self.balloons
-            .retain(|vm, _| tick.snapshot.vms.contains_key(vm));
-        self.peaks_elsewhere
-            .retain(|vm, _| tick.observer.exists(*vm));
+        self.balloons.retain(|vm, _| tick.snapshot.vms.contains_key(vm));
+        self.peaks_elsewhere.retain(|vm, _| tick.observer.exists(*vm));
         let guests = tick.running();
         let to_peak = own_use.saturating_sub(self.own_use.unwrap_or(own_use));
         let for_starts = tick
@@ -305,9 +279,7 @@ impl FailoverWatch {
         let offered = self.offer.as_ref().and_then(|offer| offer.for_starts);
         let for_starts = for_starts.map(|Mib(free)| {
             let holds = |Mib(last): &Mib| (*last..last + 2 * FREE_STEP).contains(&free);
-            offered
-                .filter(holds)
-                .unwrap_or(Mib(free.saturating_sub(FREE_STEP / 2)))
+            offered.filter(holds).unwrap_or(Mib(free.saturating_sub(FREE_STEP / 2)))
         });
         let offer = NodeOffer {
             for_starts,
@@ -319,20 +291,14 @@ impl FailoverWatch {
             guests: guests
                 .iter()
                 .filter_map(|it| self.offer_of(it, tick))
-                .map(|it| GuestOffer {
-                    recommended: tick.recommended(it.vmid),
-                    ..it
-                })
+                .map(|it| GuestOffer { recommended: tick.recommended(it.vmid), ..it })
                 .collect(),
         };
         if self.offer.as_deref() != Some(&offer) {
             self.offer = Some(Arc::new(offer));
             // The next rounds publish the offer. A large cluster keeps its rest.
             let soon = now + Duration::from_secs(3);
-            if self
-                .next_reading
-                .is_some_and(|at| at < now + REST_RANGE.0 * 3)
-            {
+            if self.next_reading.is_some_and(|at| at < now + REST_RANGE.0 * 3) {
                 self.next_reading = self.next_reading.min(Some(soon));
             }
         }
@@ -342,9 +308,7 @@ impl FailoverWatch {
         let view = tick.snapshot.vms.get(&guest.id);
         let mut here = Peak::default();
         if let Some((peak, _)) = self.peaks.get_mut(&guest.id) {
-            let need = view
-                .and_then(|vm| vm.memory.need.value())
-                .filter(|it| !it.includes_cache);
+            let need = view.and_then(|vm| vm.memory.need.value()).filter(|it| !it.includes_cache);
             peak.need = peak.need.max(need.map_or(Mib::ZERO, |it| it.need));
             here = *peak;
         }
@@ -391,11 +355,7 @@ fn read(
 ) -> Option<Reading> {
     let (began, now) = (Instant::now(), clock::now());
     let cluster = Cluster::read(layout, now).transpose()?.map(|cluster| {
-        let others = cluster
-            .facts
-            .guests
-            .iter()
-            .filter(|guest| guest.node != *node);
+        let others = cluster.facts.guests.iter().filter(|guest| guest.node != *node);
         Findings {
             answer: decide::failover(&cluster.facts),
             is_first: cluster.is_first_to_warn(node),
@@ -411,9 +371,8 @@ fn read(
         Err(_) => (None, &[][..]),
     };
     let took = began.elapsed();
-    let peaks = unread
-        .iter()
-        .filter_map(|guest| Some((guest.id, local::peak(layout, guest, now)?)));
+    let peaks =
+        unread.iter().filter_map(|guest| Some((guest.id, local::peak(layout, guest, now)?)));
     Some(Reading {
         own_use,
         peaks: peaks.collect(),

@@ -26,11 +26,8 @@ impl FailureLog {
         let now = clock::now();
         // The map is consistent even after a panic.
         let mut all = lock(&self.0);
-        let failures = all.entry(boundary).or_insert(Failures {
-            count: 0,
-            last: now,
-            why: String::new(),
-        });
+        let failures =
+            all.entry(boundary).or_insert(Failures { count: 0, last: now, why: String::new() });
         failures.count += 1;
         failures.last = now;
         failures.why = sanitize(why, WHY_MAX);

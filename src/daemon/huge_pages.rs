@@ -36,8 +36,7 @@ fn step_for(snapshot: &Snapshot, plan: &Plan) -> Option<Step> {
     if here.clone().any(|vm| inflates_balloon(vm, plan)) {
         return Some(Step::StopRefills);
     }
-    here.any(|vm| vm.kind() == GuestKind::Qemu)
-        .then_some(Step::Prepare)
+    here.any(|vm| vm.kind() == GuestKind::Qemu).then_some(Step::Prepare)
 }
 
 /// Whether the agent holds `vm` below its `memory`, or is about to. The ceiling of a preparation counts too.

@@ -50,12 +50,7 @@ impl Inputs {
         settings: &Settings,
         tick_runtime: Handle,
     ) -> Result<Self, DaemonError> {
-        let Process {
-            layout,
-            node,
-            options,
-            ..
-        } = process;
+        let Process { layout, node, options, .. } = process;
         let mut ledger = LedgerSums::default();
         if options.once || options.dry_run {
             let zone = settings.zone.clone();

@@ -22,11 +22,7 @@ impl Learning {
     /// Loads the state of the previous process, so that cooldowns survive a restart. Blocks.
     pub(super) fn open(layout: &Layout, writes: bool, failures: &FailureLog) -> Self {
         let (store, learned) = Store::open(layout, writes, failures);
-        Self {
-            learned,
-            store,
-            past_peaks: PastPeaks::new(layout),
-        }
+        Self { learned, store, past_peaks: PastPeaks::new(layout) }
     }
 
     pub(super) fn plan(&mut self, snapshot: &Snapshot, settings: &Settings) -> Plan {
@@ -40,8 +36,7 @@ impl Learning {
 
     /// See [`PastPeaks::load_daily_peaks`].
     pub(super) fn load_daily_peaks(&mut self, snapshot: &Snapshot, zone: &Zone) {
-        self.past_peaks
-            .load_daily_peaks(&mut self.learned, snapshot, zone);
+        self.past_peaks.load_daily_peaks(&mut self.learned, snapshot, zone);
     }
 
     /// Keeps the remaining time of cooldowns and holds after the clock was set forward by `advance`.

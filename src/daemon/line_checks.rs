@@ -45,8 +45,7 @@ impl LineChecks {
         if let Some((vm, config)) = configs.find(is_due) {
             self.checked.insert(vm, Arc::downgrade(config));
             let (executor, kind) = (executor.clone(), config.kind());
-            self.running
-                .start(async move { executor.check_lines(kind, vm).await });
+            self.running.start(async move { executor.check_lines(kind, vm).await });
         }
     }
 }

@@ -68,8 +68,7 @@ impl PastPeaks {
         if new.is_empty() {
             return;
         }
-        self.read
-            .extend(new.iter().map(|(vm, resource, _)| (*vm, *resource)));
+        self.read.extend(new.iter().map(|(vm, resource, _)| (*vm, *resource)));
 
         let database = self.database.clone();
         self.reading.start_blocking(move || {

@@ -34,10 +34,7 @@ pub(super) struct WebPeers {
 
 /// The address of a node, and the certificates in /etc/pve, in PEM.
 #[derive(Debug)]
-#[cfg_attr(
-    not(feature = "tls"),
-    expect(dead_code, reason = "only a connection reads the fields")
-)]
+#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only a connection reads the fields"))]
 struct PeerEndpoint {
     address: String,
     certificates: Vec<String>,
@@ -45,9 +42,7 @@ struct PeerEndpoint {
 
 impl WebPeers {
     pub(super) fn new(layout: &Layout) -> Self {
-        Self {
-            layout: layout.clone(),
-        }
+        Self { layout: layout.clone() }
     }
 
     /// Reads from /etc/pve, in a thread that may block.
@@ -79,9 +74,8 @@ impl PeerEndpoint {
 impl Peers for WebPeers {
     fn names(&self) -> Pending<Vec<NodeName>> {
         Box::pin(self.clone().read(|layout| {
-            let Members {
-                nodename, nodes, ..
-            } = Members::read(layout).map_err(|e| e.to_string())?;
+            let Members { nodename, nodes, .. } =
+                Members::read(layout).map_err(|e| e.to_string())?;
             Ok(nodes.into_keys().filter(|name| *name != nodename).collect())
         }))
     }
@@ -114,9 +108,7 @@ impl Peers for WebPeers {
         let peers = self.clone();
         Box::pin(async move {
             let name = node.clone();
-            let place = peers
-                .read(move |layout| PeerEndpoint::find(layout, &name))
-                .await?;
+            let place = peers.read(move |layout| PeerEndpoint::find(layout, &name)).await?;
             request_over_tls(&node, &place, request).await
         })
     }

@@ -223,10 +223,8 @@ struct Conversation {
 impl Conversation {
     fn run(mut self, rounds: &Receiver<Vec<ProgramQuestion>>) {
         while let Ok(questions) = rounds.recv() {
-            let questions = rounds
-                .try_iter()
-                .take(WAITING_ROUNDS - 1)
-                .fold(questions, merge_rounds);
+            let questions =
+                rounds.try_iter().take(WAITING_ROUNDS - 1).fold(questions, merge_rounds);
             if self.round(&questions).is_none() {
                 return;
             }
@@ -277,9 +275,9 @@ impl Conversation {
     fn start_and_query(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
         let dialog = match self.dialog.take() {
             Some(dialog) => self.dialog.insert(dialog),
-            None => self.dialog.insert(Dialog::start(&self.program, |line| {
-                tracing::info!("{line}")
-            })?),
+            None => {
+                self.dialog.insert(Dialog::start(&self.program, |line| tracing::info!("{line}"))?)
+            }
         };
         dialog.query_program(question)
     }

@@ -123,12 +123,7 @@ mod tests {
             figures: Figures::default(),
         };
         let snapshot = node([]);
-        let plan = plan(
-            &snapshot,
-            &mut Learned::default(),
-            &Settings::default(),
-            NOW,
-        );
+        let plan = plan(&snapshot, &mut Learned::default(), &Settings::default(), NOW);
         let state = State::new(agent, &snapshot, &plan, |_, _| None);
         let mut shown = StatePublisher::new(None, &FailureLog::default());
         let (disk, writes) = std::sync::mpsc::channel();

@@ -101,12 +101,7 @@ impl Records {
 
     /// An event about a guest, or about the agent, with the present time.
     pub(super) fn event(&self, vm: Option<VmRef>, kind: EventKind) -> Event {
-        Event {
-            at: clock::now(),
-            node: self.node.clone(),
-            vm,
-            kind,
-        }
+        Event { at: clock::now(), node: self.node.clone(), vm, kind }
     }
 
     pub(super) fn record_event(&mut self, vm: Option<VmRef>, kind: EventKind) {
@@ -211,8 +206,7 @@ impl Records {
         self.record_samples(snapshot, plan, settings, guests);
         if let Some(samples) = &mut self.samples {
             let account = plan.account.as_ref().ok();
-            self.sampler
-                .tick(snapshot, settings, guests, samples, account);
+            self.sampler.tick(snapshot, settings, guests, samples, account);
         }
     }
 
@@ -234,22 +228,15 @@ impl Records {
     fn note_host_kills(&mut self, snapshot: &Snapshot, guests: &Observer) {
         // The control group exists from the start of the first VM on.
         let counters = unless_missing(OomCounters::read(&self.layout.qemu_slice()));
-        let count = counters
-            .ok()
-            .map(|counters| counters.unwrap_or_default().kills);
+        let count = counters.ok().map(|counters| counters.unwrap_or_default().kills);
         let managed = snapshot.vms.values().filter(|vm| {
             vm.owner == self.node && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
         });
-        let others = guests
-            .running_others()
-            .filter(|(config, _)| config.kind() == GuestKind::Qemu);
+        let others = guests.running_others().filter(|(config, _)| config.kind() == GuestKind::Qemu);
         let others = others.map(|(_, vm)| (vm.id, None));
-        let running = others
-            .chain(managed.map(|vm| (vm.id, vm.uptime.get())))
-            .collect();
+        let running = others.chain(managed.map(|vm| (vm.id, vm.uptime.get()))).collect();
         let guest = |vm| guests.is_here(vm).then(|| guests.vm_ref(vm));
-        self.problems
-            .note_host_kills(snapshot.at, count, running, guest);
+        self.problems.note_host_kills(snapshot.at, count, running, guest);
     }
 
     /// Looks for containers, managed or not, in which the node's OOM killer has ended a process.
@@ -261,9 +248,7 @@ impl Records {
         let managed = snapshot.vms.values().filter(|vm| {
             vm.owner == self.node && vm.kind() == GuestKind::Lxc && vm.power != Power::Stopped
         });
-        let others = guests
-            .running_others()
-            .filter(|(config, _)| config.kind() == GuestKind::Lxc);
+        let others = guests.running_others().filter(|(config, _)| config.kind() == GuestKind::Lxc);
         let running = managed.map(|vm| vm.id).chain(others.map(|(_, vm)| vm.id));
         self.problems.note_container_kills(
             snapshot.at,
@@ -325,8 +310,7 @@ impl Records {
     ) {
         let (vm, method) = (done.change.vm, done.change.method);
         if let Outcome::Refused(why) | Outcome::Unknown(why) = &done.outcome {
-            self.failures
-                .count(Boundary::Qm, &format!("{} {vm}: {why}", method.guest()));
+            self.failures.count(Boundary::Qm, &format!("{} {vm}: {why}", method.guest()));
         }
         if done.outcome.moved()
             && let Some(samples) = &mut self.samples
@@ -344,18 +328,14 @@ impl Records {
             // This is expected while a VM moves, is locked or is paused, and the verdict of the next tick has the
             // reason. It is reported as a problem only if it lasts.
             let why = why.to_string();
-            self.problems
-                .note_skipped(vm, method.resource(), &why, done.at);
+            self.problems.note_skipped(vm, method.resource(), &why, done.at);
             tracing::debug!("{} {vm}: {} skipped: {why}", method.guest(), done.change);
             return;
         }
         self.state.change(|state| state.add_change(done));
         self.last.insert((vm, method.resource()), done.clone());
         let why = done.outcome.to_string();
-        self.record_event(
-            Some(guest.clone()),
-            EventKind::Changed(Box::new(done.clone())),
-        );
+        self.record_event(Some(guest.clone()), EventKind::Changed(Box::new(done.clone())));
         if let Some(until) = backoff_until {
             self.record_event(Some(guest), EventKind::BreakerOpened { method, until, why });
         }

@@ -41,11 +41,7 @@ fn parse_output(finished: &CommandOutput) -> Result<Value, ApiProblem> {
     serde_json::from_str(&finished.stdout).map_err(|_| {
         let message = finished.stderr.trim();
         let message = message.strip_prefix("vm-autoscale: ").unwrap_or(message);
-        let message = if message.is_empty() {
-            "the report cannot be created"
-        } else {
-            message
-        };
+        let message = if message.is_empty() { "the report cannot be created" } else { message };
         ApiProblem::new(ProblemCode::Failed, message)
     })
 }

@@ -22,20 +22,15 @@ const BACKGROUND_THREADS: usize = pools::DAEMON_THREADS + 34;
 /// Runs the future of `start` in this thread, with the background runtime as its context. `start` gets the runtime of the
 /// ticks.
 pub(super) fn block_on<F: Future>(start: impl FnOnce(Handle) -> F) -> io::Result<F::Output> {
-    let ticks = Builder::new_current_thread()
-        .max_blocking_threads(READING_THREADS)
-        .enable_all()
-        .build()?;
+    let ticks =
+        Builder::new_current_thread().max_blocking_threads(READING_THREADS).enable_all().build()?;
     // Two workers: a slow task must not stop the API. More workers would be idle.
     let background = Builder::new_multi_thread()
         .worker_threads(2)
         .max_blocking_threads(BACKGROUND_THREADS)
         .enable_all()
         .build()?;
-    let end = ticks.block_on(run_in_runtime(
-        background.handle(),
-        start(ticks.handle().clone()),
-    ));
+    let end = ticks.block_on(run_in_runtime(background.handle(), start(ticks.handle().clone())));
     ticks.block_on(vm_autoscale_pve::qmp::collect_late_answers());
     // A thread that hangs in /etc/pve cannot be ended: do not wait for it.
     background.shutdown_background();
@@ -60,9 +55,7 @@ mod tests {
     #[test]
     fn the_unit_allows_all_threads_and_leaves_tasks_for_the_commands() {
         let mut unit = include_str!("../../debian/vm-autoscale.service").lines();
-        let most = unit
-            .find_map(|line| line.strip_prefix("TasksMax="))
-            .unwrap();
+        let most = unit.find_map(|line| line.strip_prefix("TasksMax=")).unwrap();
         let most: usize = most.parse().unwrap();
         assert!(most >= READING_THREADS + BACKGROUND_THREADS + 64);
     }

@@ -33,11 +33,7 @@ struct LastReading {
 
 impl RemoteBudgetUse {
     pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
-        Self {
-            files: Mounted::new(layout.clone()),
-            node: node.clone(),
-            known: Arc::default(),
-        }
+        Self { files: Mounted::new(layout.clone()), node: node.clone(), known: Arc::default() }
     }
 
     /// Reads the reports if the last ones are old. After an error, the last ones stay valid. Blocks.
@@ -67,8 +63,7 @@ impl RemoteBudgetUse {
             let vm = readings.vms.get(&guest.vmid);
             if vm.is_some_and(|vm| vm.owner == readings.node && is_same_guest(guest, vm)) {
                 let sum = readings.added.spent.entry(guest.vmid);
-                sum.and_modify(|own| own.add(&guest.spent, now))
-                    .or_insert(guest.spent);
+                sum.and_modify(|own| own.add(&guest.spent, now)).or_insert(guest.spent);
             }
         }
     }
@@ -111,8 +106,7 @@ impl LedgerSums {
         if self.reading.is_idle() && began.elapsed() >= READ_EVERY {
             *began = Instant::now();
             let (layout, zone) = (layout.clone(), zone.clone());
-            self.reading
-                .start_blocking(move || read_ledger(&layout, &zone));
+            self.reading.start_blocking(move || read_ledger(&layout, &zone));
         }
     }
 }
@@ -152,10 +146,8 @@ mod tests {
     use vm_autoscale_model::{Budget, BudgetUse, Consumption, Hours, Moment, PeriodConsumption};
 
     fn spent(core_ms: i64) -> BudgetUse {
-        let since = |until: Moment| PeriodConsumption {
-            until,
-            used: Consumption { core_ms, mib_s: 0 },
-        };
+        let since =
+            |until: Moment| PeriodConsumption { until, used: Consumption { core_ms, mib_s: 0 } };
         BudgetUse {
             day: since(NOW + Duration::from_secs(60)),
             month: since(NOW + Duration::from_secs(3600)),
@@ -187,9 +179,7 @@ mod tests {
         ];
         other_nodes.fill_in(&mut readings);
         let sums = readings.added.spent.iter();
-        let sums: Vec<_> = sums
-            .map(|(vm, spent)| (vm.get(), spent.day.used.core_ms))
-            .collect();
+        let sums: Vec<_> = sums.map(|(vm, spent)| (vm.get(), spent.day.used.core_ms)).collect();
         assert_eq!(sums, [(101, 20), (102, 5)]);
     }
 
@@ -200,10 +190,7 @@ mod tests {
         let mut settings = Settings::default();
         assert!(report(&readings, &settings).is_empty());
         let own = settings.profiles.get_mut("default").unwrap();
-        own.budget.cpu = Budget {
-            per_day: Some(Hours(1)),
-            per_month: None,
-        };
+        own.budget.cpu = Budget { per_day: Some(Hours(1)), per_month: None };
         let reported = report(&readings, &settings);
         assert_eq!((reported.len(), reported[0].is_on_other_node), (1, false));
         readings.vms.get_mut(&id(101)).unwrap().owner = "pve2".parse().unwrap();

@@ -18,15 +18,10 @@ pub(super) async fn from_disk<T: Send + 'static>(
     read: impl FnOnce(&Layout) -> T + Send + 'static,
 ) -> Result<T, DaemonError> {
     let layout = layout.clone();
-    pools::STARTUP
-        .run(move || read(&layout))
-        .await
-        .map_err(|why| {
-            let place = place.display();
-            DaemonError::Node(format!(
-                "cannot read {place}: {why}; `dmesg` shows faults of the disk"
-            ))
-        })
+    pools::STARTUP.run(move || read(&layout)).await.map_err(|why| {
+        let place = place.display();
+        DaemonError::Node(format!("cannot read {place}: {why}; `dmesg` shows faults of the disk"))
+    })
 }
 
 /// The name of this node, from /etc/pve.

@@ -186,10 +186,7 @@ impl Files {
     /// Logs each file that has an unknown format.
     fn have_known_formats(&self) -> bool {
         let mut are_known = true;
-        for (path, format) in [
-            (&self.all, Format::Learned),
-            (&self.changes, Format::LearnedLine),
-        ] {
+        for (path, format) in [(&self.all, Format::Learned), (&self.changes, Format::LearnedLine)] {
             if let Err(unknown) = host::check_format(path, format) {
                 tracing::warn!(
                     "a restart loses cooldowns and learned values, because {} cannot be used: {unknown}",
@@ -258,11 +255,8 @@ impl Files {
         if let Some(folder) = self.changes.parent() {
             fs::create_dir_all(folder)?;
         }
-        let mut file = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .mode(0o640)
-            .open(&self.changes)?;
+        let mut file =
+            OpenOptions::new().create(true).append(true).mode(0o640).open(&self.changes)?;
         file.write_all(&bytes)
     }
 }
@@ -333,12 +327,7 @@ mod tests {
             store.write_due(&mut learned, |_| true);
             tokio::time::advance(Duration::from_millis(10)).await;
         }
-        store
-            .writer
-            .unwrap()
-            .close(None, WRITE_WITHIN)
-            .await
-            .unwrap();
+        store.writer.unwrap().close(None, WRITE_WITHIN).await.unwrap();
         let written = Vec::from_iter(written);
         assert_eq!(written.len(), 2);
         assert!(matches!(&written[0], SaveTask::Changes(lines) if lines.len() == 1));

@@ -35,11 +35,7 @@ pub(crate) fn own_week(
     now: Moment,
     report: Option<&NeedReport>,
 ) -> NodeWeek {
-    let search = Search {
-        from: Some(now - WEEK),
-        last: usize::MAX,
-        ..Search::default()
-    };
+    let search = Search { from: Some(now - WEEK), last: usize::MAX, ..Search::default() };
     let events = latest(&layout.data_dir(), &search, has_served).unwrap_or_else(|e| {
         tracing::warn!("the history cannot be read: {e}; the weekly summary lacks its scale-ups");
         Vec::new()
@@ -111,9 +107,7 @@ impl WeeklySummary {
         let report = records.state.get().and_then(|state| state.report.clone());
         let now = Instant::now();
         let has_figures = report.is_some() || !config.settings.history.all_guests;
-        let appointed = config
-            .notify
-            .last_weekly(clock::now(), &config.settings.zone);
+        let appointed = config.notify.last_weekly(clock::now(), &config.settings.zone);
         let open = appointed.filter(|appointed| worker.settled != Some(*appointed));
         let starved = count_starved(report.as_deref());
         let is_old = |(at, before): (Instant, usize)| {
@@ -124,12 +118,7 @@ impl WeeklySummary {
             }
         };
         let shares = has_figures && worker.shared.is_none_or(is_old);
-        let work = Work {
-            report,
-            has_figures,
-            shares,
-            sends: open.zip(records.events.notifier()),
-        };
+        let work = Work { report, has_figures, shares, sends: open.zip(records.events.notifier()) };
         let has_work = (work.shares || work.sends.is_some()) && now >= worker.next_attempt;
         if let Some(worker) = self.worker.take_if(|_| has_work) {
             self.job.start_blocking(move || worker.run(&work));
@@ -173,12 +162,7 @@ impl Worker {
     }
 
     fn figures(&self, work: &Work) -> NodeWeek {
-        own_week(
-            &self.layout,
-            &self.node,
-            clock::now(),
-            work.report.as_deref(),
-        )
+        own_week(&self.layout, &self.node, clock::now(), work.report.as_deref())
     }
 
     fn share(&mut self, files: &Mounted, work: &Work) -> Result<(), FilesError> {

@@ -37,10 +37,7 @@ pub(crate) fn holds(state: &State, now: Moment) -> Vec<Finding> {
             format!(" {} ago", span(now.since(pause.since)))
         };
         let line = format!("Paused by {}{ago}: {}", pause.by, pause.reason);
-        lines.push(Finding::new(
-            Subject::Pause,
-            line.trim_end_matches([':', ' ']),
-        ));
+        lines.push(Finding::new(Subject::Pause, line.trim_end_matches([':', ' '])));
     }
     for release in &state.releases {
         let (vm, by, why) = (release.vmid, &release.by, &release.why);
@@ -123,11 +120,7 @@ pub(super) fn check_agent(
             (Some(vm), None) => format!("{kind} {vm}: "),
             _ => String::new(),
         };
-        let how = if problem.comes_and_goes {
-            "comes and goes for"
-        } else {
-            "for"
-        };
+        let how = if problem.comes_and_goes { "comes and goes for" } else { "for" };
         let since = span(now.since(problem.since));
         let why = match Problem::from(problem.what.clone()) {
             // The report begins with the power cycle.

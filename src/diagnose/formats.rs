@@ -44,9 +44,7 @@ pub(super) fn unknown_formats(layout: &Layout) -> Vec<Finding> {
         for file in files(place) {
             if let Err(unknown) = check_format(&file, format) {
                 // The file of a guest is named after its number.
-                let vm = file
-                    .file_stem()
-                    .and_then(|name| name.to_str()?.parse().ok());
+                let vm = file.file_stem().and_then(|name| name.to_str()?.parse().ok());
                 let text = format!("{} cannot be used: {unknown}", file.display());
                 found.push(Finding::new(vm.map_or(Subject::Node, Subject::guest), text));
             }

@@ -112,25 +112,18 @@ pub(crate) async fn guest_ranges(
     state: Option<&State>,
     vm: VmId,
 ) -> Vec<ScalingRange> {
-    let (Ok(node), Ok(datacenter)) = (
-        vm_autoscale_pve::node_name(layout),
-        vm_autoscale_report::read_datacenter(layout, &[vm]),
-    ) else {
+    let (Ok(node), Ok(datacenter)) =
+        (vm_autoscale_pve::node_name(layout), vm_autoscale_report::read_datacenter(layout, &[vm]))
+    else {
         return Vec::new();
     };
-    Examination::new(layout, &node, settings, &datacenter, state)
-        .examine(vm)
-        .await
-        .ranges
+    Examination::new(layout, &node, settings, &datacenter, state).examine(vm).await.ranges
 }
 
 /// Lets the memory among `ranges` depend on the test of virtio-mem, which only the running agent makes. It has published `state`.
 fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm: VmId) {
     let is_memory = |range: &ScalingRange| range.resource == Resource::Memory;
-    let Some(range) = ranges
-        .iter_mut()
-        .find(|it| is_memory(it) && it.hindrance.is_none())
-    else {
+    let Some(range) = ranges.iter_mut().find(|it| is_memory(it) && it.hindrance.is_none()) else {
         return;
     };
     let tested = state.and_then(|state| state.ranges.iter().find(|it| is_memory(it)));
@@ -141,11 +134,7 @@ fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm:
                 ..
             },
         ) => range.clone_from(tested),
-        Some(ScalingRange {
-            hindrance: None,
-            awaits_test: false,
-            ..
-        }) => {}
+        Some(ScalingRange { hindrance: None, awaits_test: false, .. }) => {}
         _ => {
             range.awaits_test = true;
             range.text = range.sentence(vm);
@@ -184,9 +173,7 @@ impl<'a> Examination<'a> {
             state,
             files,
             here: StartNode::read(layout),
-            node_memory: NodeMemory::read(&layout.proc())
-                .ok()
-                .map(|memory| memory.total),
+            node_memory: NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total),
             account: OnceLock::new(),
         }
     }
@@ -218,35 +205,21 @@ impl<'a> Examination<'a> {
         });
         // The agent reports shared data that cannot be read.
         let guest = OwnedConfig::read(files, node, vm).ok();
-        let configured = guest
+        let configured =
+            guest.as_ref().map_or_else(|| config.configured_options(), |guest| guest.configured);
+        let base = guest
             .as_ref()
-            .map_or_else(|| config.configured_options(), |guest| guest.configured);
-        let base = guest.as_ref().map_or(configured, |guest| {
-            guest.known_preparation(files).percentage_base()
-        });
-        let limited = guest
-            .as_ref()
-            .and_then(|guest| guest.with_limits(files, &own).ok());
+            .map_or(configured, |guest| guest.known_preparation(files).percentage_base());
+        let limited = guest.as_ref().and_then(|guest| guest.with_limits(files, &own).ok());
         let scaling = Scaling {
-            settings: limited
-                .as_ref()
-                .unwrap_or(&own)
-                .for_guest(&base)
-                .into_owned(),
+            settings: limited.as_ref().unwrap_or(&own).for_guest(&base).into_owned(),
             configured,
             node_memory,
         };
 
         // A failed inspection is a finding about this VM and does not end the command.
         let places = files.start_nodes(node, vm);
-        let inspection = inspect(
-            layout,
-            node,
-            vm,
-            &scaling.settings,
-            Some(configured),
-            places,
-        );
+        let inspection = inspect(layout, node, vm, &scaling.settings, Some(configured), places);
         let mut found = match inspection.await {
             Ok(found) => found,
             Err(why) => {
@@ -255,10 +228,8 @@ impl<'a> Examination<'a> {
             }
         };
         // Only the running agent sees a reboot inside the guest.
-        if let Some((readings, seen)) = found
-            .readings
-            .as_mut()
-            .zip(state.and_then(|state| state.vm(vm)))
+        if let Some((readings, seen)) =
+            found.readings.as_mut().zip(state.and_then(|state| state.vm(vm)))
         {
             let is_unknown =
                 |range: &ScalingRange| matches!(range.hindrance, Some(Hindrance::Unknown { .. }));
@@ -266,9 +237,7 @@ impl<'a> Examination<'a> {
         }
         let mut gains = Gain::of(&found);
         let assessment = assess(files, node, settings, vm, found.readings.clone(), || {
-            account
-                .get_or_init(|| account_without_daemon(layout, node, settings))
-                .clone()
+            account.get_or_init(|| account_without_daemon(layout, node, settings)).clone()
         });
         let mut ranges = assessment.map(|it| it.reach.ranges).unwrap_or_default();
         if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
@@ -342,9 +311,7 @@ pub(super) fn pending_warning(vm: VmId, kind: GuestKind, options: &[String]) -> 
 
 /// The warning about a guest that waits for a power cycle.
 fn power_cycle(found: &Inspection, ranges: &[ScalingRange]) -> Option<String> {
-    let waiting = ranges
-        .iter()
-        .filter(|it| it.needs_attention && it.waits_for_power_cycle());
+    let waiting = ranges.iter().filter(|it| it.needs_attention && it.waits_for_power_cycle());
     match Vec::from_iter(waiting)[..] {
         [cpu, memory] => Some(ScalingRange::joined(memory, cpu)),
         [range] => Some(range.text.clone()),
@@ -369,10 +336,7 @@ fn warnings(
     });
     all.extend(hindrances.clone().map(|range| range.text.clone()));
     let has_hindrance = |is_it: fn(&Hindrance) -> bool| {
-        hindrances
-            .clone()
-            .flat_map(|range| &range.hindrance)
-            .any(is_it)
+        hindrances.clone().flat_map(|range| &range.hindrance).any(is_it)
     };
     let names_prepare = has_hindrance(|hindrance| {
         matches!(
@@ -401,10 +365,7 @@ fn warnings(
     let has_statistics = (found.config.container.is_some() || found.config.has_balloon())
         && (!may_be_silent || scaling.demands(Resource::Memory) && !found.is_windows_booting());
     if let (Err(why), true) = (&found.need, found.running && has_statistics) {
-        all.push(format!(
-            "{why}: the {}'s memory cannot be measured",
-            found.kind.noun()
-        ));
+        all.push(format!("{why}: the {}'s memory cannot be measured", found.kind.noun()));
     }
     all
 }

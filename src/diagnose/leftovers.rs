@@ -47,25 +47,13 @@ pub(super) async fn add(
             notes.push(Finding::new(Subject::Node, profiles(settings)));
         }
 
-        let guest = Guest {
-            vm,
-            text: &text,
-            config: &config,
-            is_managed,
-            runs,
-        };
+        let guest = Guest { vm, text: &text, config: &config, is_managed, runs };
         let mut found = guest.compare_with_configured(&files, node, &sources, &mut notes);
         if !is_managed && runs && found.attention.is_empty() {
-            found
-                .attention
-                .extend(leftover_balloon(layout, vm, &config).await.map(of_guest));
+            found.attention.extend(leftover_balloon(layout, vm, &config).await.map(of_guest));
         }
         if !is_managed && only.is_none() {
-            let guest = GuestState {
-                is_managed,
-                runs,
-                doubts_dimms: false,
-            };
+            let guest = GuestState { is_managed, runs, doubts_dimms: false };
             // The checks of the node report a record that cannot be used.
             let aftermath = Aftermath::read(&files, node, StartNode::read(layout), vm, guest)
                 .unwrap_or_default();
@@ -74,11 +62,8 @@ pub(super) async fn add(
                 warnings = aftermath.next_start.sentences(vm);
             }
             if aftermath.waits {
-                found.power_cycle = Some(of_guest(pending_warning(
-                    vm,
-                    config.kind(),
-                    &config.pending,
-                )));
+                found.power_cycle =
+                    Some(of_guest(pending_warning(vm, config.kind(), &config.pending)));
             }
             found.attention.extend(warnings.into_iter().map(of_guest));
         }
@@ -107,10 +92,7 @@ pub(super) async fn add(
 
 /// The warning about a balloon that has outlived the management of its VM, for example in a snapshot with RAM.
 async fn leftover_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<String> {
-    let (has, size) = (
-        reduced_balloon(layout, vm, config).await?,
-        config.memory_given(),
-    );
+    let (has, size) = (reduced_balloon(layout, vm, config).await?, config.memory_given());
     Some(format!(
         "is not managed, but its balloon leaves it only {has} of its {size}: `vm-autoscale release {vm}`"
     ))
@@ -136,13 +118,7 @@ impl Guest<'_> {
         sources: &Sources,
         notes: &mut Vec<Finding>,
     ) -> VmFindings {
-        let Self {
-            vm,
-            text,
-            config,
-            is_managed,
-            runs,
-        } = self;
+        let Self { vm, text, config, is_managed, runs } = self;
         let (mut faults, mut attention) = (Vec::new(), Vec::new());
         match VmFacts::find(files, node, vm, text) {
             // The configured options are known.
@@ -168,11 +144,7 @@ impl Guest<'_> {
                 format!("an agent may have changed the guest's sizes, but the check failed: {e}"),
             )),
         }
-        VmFindings {
-            faults,
-            attention,
-            ..VmFindings::new(vm, config)
-        }
+        VmFindings { faults, attention, ..VmFindings::new(vm, config) }
     }
 }
 
@@ -191,10 +163,9 @@ async fn is_running(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
     let layout = layout.clone();
     let is_stopped = move || match kind {
         GuestKind::Qemu => matches!(QemuProcess::find(&layout, vm), Ok(None)),
-        GuestKind::Lxc => matches!(
-            ContainerCgroup::new(&layout, vm).run_state(),
-            Ok(ContainerRunState::Stopped)
-        ),
+        GuestKind::Lxc => {
+            matches!(ContainerCgroup::new(&layout, vm).run_state(), Ok(ContainerRunState::Stopped))
+        }
     };
     pools::POWER_CHECKS.run(is_stopped).await != Ok(true)
 }
@@ -239,17 +210,8 @@ fn copy(
     config: &VmConfig,
     own: &ConfiguredOptions,
 ) -> Option<ClonedGuest> {
-    let CloneOrigin {
-        from,
-        own,
-        is_likely,
-    } = sources.origin(vm, config.created, own)?;
-    Some(ClonedGuest {
-        vm,
-        from,
-        is_likely,
-        line: restore_command(vm, config, &own)?,
-    })
+    let CloneOrigin { from, own, is_likely } = sources.origin(vm, config.created, own)?;
+    Some(ClonedGuest { vm, from, is_likely, line: restore_command(vm, config, &own)? })
 }
 
 impl ClonedGuest {
@@ -257,11 +219,7 @@ impl ClonedGuest {
         let Self { vm, from, line, .. } = self;
         let when = if runs { " after a shutdown" } else { "" };
         // A warning follows the name of its VM.
-        let subject = if self.is_likely {
-            String::new()
-        } else {
-            format!("VM {vm} ")
-        };
+        let subject = if self.is_likely { String::new() } else { format!("VM {vm} ") };
         let text = format!(
             "{subject}may be a copy of VM {from} with sizes that an agent set there; if so, this command restores \
              the configured size{when}: `{line}`"

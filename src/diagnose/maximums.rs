@@ -62,12 +62,7 @@ pub(crate) async fn exceeded_maximums<N>(
             [None, own.relative.bare_memory_max],
             config.configured_options().most_memory(),
         );
-        (!maximums.is_empty()).then_some(VmWithMaximum {
-            vm,
-            name,
-            maximums,
-            ambiguous,
-        })
+        (!maximums.is_empty()).then_some(VmWithMaximum { vm, name, maximums, ambiguous })
     });
     let limited: Vec<VmWithMaximum> = limited.collect();
     let mut needs = measured_by_agent(state, now);
@@ -130,25 +125,13 @@ pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> N
         let cores = running.get(&vm).and_then(|guest| guest.cpu_used());
         let cores = cores.map(Cores::from_f64).map(Amount::Cpu);
         // Proxmox VE lists a VM as running only some seconds after its start, so its memory is read in any case.
-        let found = inspect(
-            layout,
-            node,
-            vm,
-            &VmSettings::default(),
-            None,
-            places.clone(),
-        )
-        .await;
+        let found = inspect(layout, node, vm, &VmSettings::default(), None, places.clone()).await;
         let memory = found.and_then(|found| found.need).ok().map(Amount::Memory);
         (vm, cores.into_iter().chain(memory).collect())
     };
     let until = Instant::now() + MEASURE_WITHIN;
     let in_time = vms.iter().copied().take_while(|_| Instant::now() < until);
-    stream::iter(in_time)
-        .map(measure)
-        .buffered(GUESTS_AT_ONCE)
-        .collect()
-        .await
+    stream::iter(in_time).map(measure).buffered(GUESTS_AT_ONCE).collect().await
 }
 
 impl VmWithMaximum {

@@ -31,11 +31,7 @@ use vm_autoscale_model::{Finding, Subject};
 use vm_autoscale_pve::health::Check;
 
 fn failed(about: Subject, message: String) -> Check {
-    Check {
-        ok: false,
-        about,
-        message,
-    }
+    Check { ok: false, about, message }
 }
 
 fn failure(finding: Finding) -> Check {

@@ -63,11 +63,7 @@ pub(super) fn name_opt_in_hint(settings: &Settings) -> Option<String> {
 
 /// The sentence about a tag that begins like an opt-in tag but names no profile, if one of `tags` does: it opts no VM in.
 pub(crate) fn unknown_profile(settings: &Settings, tags: &[String]) -> Option<String> {
-    Some(format!(
-        "{}; {}",
-        tag_without_profile(settings, tags)?,
-        profiles(settings)
-    ))
+    Some(format!("{}; {}", tag_without_profile(settings, tags)?, profiles(settings)))
 }
 
 /// The names of all profiles.
@@ -80,16 +76,11 @@ pub(super) fn profiles(settings: &Settings) -> String {
 pub(super) fn tag_without_profile(settings: &Settings, tags: &[String]) -> Option<String> {
     let begins = |tag: &String| {
         let mut own = settings.select.tags.iter();
-        own.any(|own| {
-            tag.strip_prefix(own.as_str())
-                .is_some_and(|rest| rest.starts_with('-'))
-        })
+        own.any(|own| tag.strip_prefix(own.as_str()).is_some_and(|rest| rest.starts_with('-')))
     };
     let is_unknown = |tag: &&String| begins(tag) && settings.profile_of_tag(tag).is_none();
     let tag = tags.iter().find(is_unknown)?;
-    Some(format!(
-        "the tag {tag} names no profile and does not opt in"
-    ))
+    Some(format!("the tag {tag} names no profile and does not opt in"))
 }
 
 #[cfg(test)]
@@ -99,10 +90,8 @@ mod tests {
     #[test]
     fn tags_and_names_in_the_list_of_vms_are_reported_as_those_of_the_opt_in() {
         let mut settings = Settings::default();
-        settings.select.vms = vec![
-            VmPattern::Tag("prod".to_owned()),
-            VmPattern::Name("web-*".to_owned()),
-        ];
+        settings.select.vms =
+            vec![VmPattern::Tag("prod".to_owned()), VmPattern::Name("web-*".to_owned())];
         let datacenter = Datacenter::default();
         let open = tag_opt_in_hint(&settings, &datacenter).unwrap().unwrap();
         assert!(open.contains("autoscale, prod;"), "{open}");

@@ -12,11 +12,7 @@ use vm_autoscale_record::{State, VmState};
 
 /// The warning with its remedies, from the `state` of the agent.
 pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
-    let figure = state
-        .host
-        .capacity?
-        .overcommit
-        .filter(|it| it.is_unsafe())?;
+    let figure = state.host.capacity?.overcommit.filter(|it| it.is_unsafe())?;
     let excess = figure.configured_mib.saturating_sub(figure.safe_mib);
     let raise = if figure.refills_huge_pages {
         " No overcommit is safe while khugepaged refills huge pages."
@@ -37,11 +33,7 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
 /// The warning for a node that relies on ballooning: it is overcommitted, a failover needs ballooning, or a VM gives memory back.
 /// A node with the kernel's default gets none, because the agent replaces that.
 pub(super) fn refilled_huge_pages(layout: &Layout, state: &State) -> Option<Finding> {
-    let figure = state
-        .host
-        .capacity?
-        .overcommit
-        .filter(|it| it.refills_huge_pages)?;
+    let figure = state.host.capacity?.overcommit.filter(|it| it.refills_huge_pages)?;
     let failover_needs_ballooning = state.failover.as_ref().is_some_and(|failover| {
         let mut answers = failover.nodes.iter().map(|loss| loss.ha.answer);
         answers.any(|answer| answer == FailoverAnswer::WithBallooning)
@@ -67,10 +59,7 @@ pub(super) fn refilled_huge_pages(layout: &Layout, state: &State) -> Option<Find
 
 /// Whether the balloon of `vm` frees memory also on a node with free capacity: the VM can grow, or it shrinks always.
 fn gives_memory_back(vm: &VmState) -> bool {
-    let mut memory = vm
-        .ranges
-        .iter()
-        .filter(|range| range.resource == Resource::Memory);
+    let mut memory = vm.ranges.iter().filter(|range| range.resource == Resource::Memory);
     vm.kind == GuestKind::Qemu
         && vm.memory.method != Some(Method::Dimm)
         && memory.any(|range| {
@@ -87,11 +76,7 @@ pub(super) fn slow_zfs_cache(layout: &Layout, state: &State) -> Option<Finding> 
     let is_needed =
         |cache: Mib| figure.is_near() || figure.configured_mib + cache > figure.capacity_mib;
     let cache = cache.filter(|cache| *cache > Mib::ZERO && is_needed(*cache))?;
-    let limit: u64 = read_text(&layout.sys().join(PARAMETER))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()?;
+    let limit: u64 = read_text(&layout.sys().join(PARAMETER)).ok()?.trim().parse().ok()?;
     let text = format!(
         "the agent counts {cache} of ZFS cache (ARC) as free memory, but ZFS can free it too slowly for a starting VM, and \
          the node's OOM killer can then end a VM. Run `echo 0 > /sys/{PARAMETER}`. To keep that after a reboot, add \

@@ -115,14 +115,10 @@ impl DoctorReport {
                 .then(|| Finding::new(Subject::guest(vm), line))
         };
         attention.extend(
-            super::unused::unused_sections(layout, &settings)
-                .into_iter()
-                .filter_map(finding),
+            super::unused::unused_sections(layout, &settings).into_iter().filter_map(finding),
         );
         notes.extend(
-            super::unused::released_guests(layout, &settings)
-                .into_iter()
-                .filter_map(finding),
+            super::unused::released_guests(layout, &settings).into_iter().filter_map(finding),
         );
         attention.extend(selected_only_here(layout, node, &settings, &vms));
         let examination =
@@ -131,15 +127,7 @@ impl DoctorReport {
         let mut findings: Vec<_> = examined.buffered(GUESTS_AT_ONCE).collect().await;
         let vms = (managed.as_slice(), only);
         notes.extend(
-            leftovers::add(
-                &mut findings,
-                layout,
-                node,
-                &settings,
-                state.as_ref().ok(),
-                vms,
-            )
-            .await,
+            leftovers::add(&mut findings, layout, node, &settings, state.as_ref().ok(), vms).await,
         );
         for vm in &mut findings {
             vm.has_problem = troubled.contains(&vm.vmid);
@@ -168,21 +156,13 @@ fn selected_only_here(
     settings: &Settings,
     vms: &[VmId],
 ) -> Option<Finding> {
-    let read = |vm: &VmId| {
-        Some((
-            *vm,
-            VmConfig::parse(&pmxcfs::read_vm_config(layout, node, *vm).ok()??),
-        ))
-    };
+    let read =
+        |vm: &VmId| Some((*vm, VmConfig::parse(&pmxcfs::read_vm_config(layout, node, *vm).ok()??)));
     let configs = Vec::from_iter(vms.iter().filter_map(read));
     let guests = configs.iter().map(|(vm, config)| (*vm, config));
     let warning =
         SelectionDifferences::find::<notify::Settings>(layout, settings, guests)?.warning()?;
-    let subject = if let [vm] = vms {
-        Subject::guest(*vm)
-    } else {
-        Subject::Unknown
-    };
+    let subject = if let [vm] = vms { Subject::guest(*vm) } else { Subject::Unknown };
     Some(Finding::new(subject, warning))
 }
 
@@ -213,11 +193,9 @@ fn check_settings(
     let of_node = |text: String| Finding::new(Subject::Node, text);
     if settings.metrics.pve_servers {
         match pmxcfs::read_renamed(layout, &layout.pve().join("status.cfg")) {
-            Ok(servers) => notes.extend(
-                skipped_servers(&servers.unwrap_or_default())
-                    .into_iter()
-                    .map(of_node),
-            ),
+            Ok(servers) => {
+                notes.extend(skipped_servers(&servers.unwrap_or_default()).into_iter().map(of_node))
+            }
             Err(e) => checks.push(failed(Subject::Node, e.to_string())),
         }
     }

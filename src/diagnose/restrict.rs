@@ -14,10 +14,7 @@ impl DoctorReport {
         }
         self.node.retain(|check| viewer.sees(&check.about));
         self.vms.retain(|vm| viewer.sees_guest(vm.vmid));
-        let of_vms = self
-            .vms
-            .iter_mut()
-            .flat_map(|vm| [&mut vm.faults, &mut vm.attention]);
+        let of_vms = self.vms.iter_mut().flat_map(|vm| [&mut vm.faults, &mut vm.attention]);
         for findings in of_vms.chain([&mut self.notes, &mut self.attention]) {
             findings.retain(|finding| viewer.sees(&finding.about));
         }

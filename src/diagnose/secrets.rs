@@ -27,11 +27,7 @@ pub(crate) fn missing_secrets(loaded: &ValidConfig<notify::Settings>) -> Vec<Fau
             Ok(_) => return None,
             Err(e) => e.to_string(),
         };
-        let first = Place {
-            layer: ConfigLayer::Node,
-            line: 1,
-            column: 1,
-        };
+        let first = Place { layer: ConfigLayer::Node, line: 1, column: 1 };
         let place = loaded.source.place_of(&file).unwrap_or(first);
         let message = format!("the secret in {file} cannot be read: {why}");
         Some(Fault::new(place, &path, message, None))
@@ -67,10 +63,7 @@ mod tests {
              headers: {{X-Key: {{file: {gone}}}}}\nhooks:\n  ci: {{secret_file: {gone}.ci, vm: 101, cpu: 2, for: 1h}}\n"
         );
         let loaded = vm_autoscale_config::read(text.as_bytes(), Path::new("config.yaml")).unwrap();
-        let faults: Vec<String> = missing_secrets(&loaded)
-            .iter()
-            .map(Fault::to_string)
-            .collect();
+        let faults: Vec<String> = missing_secrets(&loaded).iter().map(Fault::to_string).collect();
         let why = "cannot be read: No such file or directory (os error 2)";
         assert_eq!(
             faults,
@@ -82,10 +75,6 @@ mod tests {
             ]
         );
         std::fs::write(there.to_string(), "").unwrap();
-        assert_eq!(
-            missing_secrets(&loaded).len(),
-            3,
-            "an empty file has no secret either"
-        );
+        assert_eq!(missing_secrets(&loaded).len(), 3, "an empty file has no secret either");
     }
 }

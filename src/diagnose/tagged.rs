@@ -29,9 +29,7 @@ impl TaggedGuest {
         let guest = OwnedConfig::read(&files, &list.get(vm)?.node, vm).ok();
         Some(Self {
             kind: config.kind(),
-            limits: guest
-                .and_then(|guest| guest.limits(&files).ok())
-                .unwrap_or_default(),
+            limits: guest.and_then(|guest| guest.limits(&files).ok()).unwrap_or_default(),
             ranges: Vec::new(),
             profile: profile.filter(|name| *name != "default").map(str::to_owned),
         })

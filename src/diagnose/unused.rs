@@ -23,9 +23,8 @@ pub(crate) fn unused_vmids(layout: &Layout, settings: &Settings) -> Vec<String> 
     let missing = missing.map(|vm| {
         format!("the configuration names VM {vm}, but this cluster has no VM or container {vm}")
     });
-    let unused = unused_sections(layout, settings)
-        .into_iter()
-        .chain(released_guests(layout, settings));
+    let unused =
+        unused_sections(layout, settings).into_iter().chain(released_guests(layout, settings));
     missing.chain(unused.map(|(.., why)| why)).collect()
 }
 
@@ -44,9 +43,7 @@ pub(super) fn released_guests(
     settings: &Settings,
 ) -> Vec<(VmId, NodeName, String)> {
     let line = |guest: &Candidate<'_>| {
-        settings
-            .is_released_but_listed(guest)
-            .then(|| stays_released(guest.id))
+        settings.is_released_but_listed(guest).then(|| stays_released(guest.id))
     };
     describe(layout, |datacenter| datacenter.released().collect(), line)
 }
@@ -101,11 +98,7 @@ mod tests {
         settings.select.vms = vec![VmPattern::Ids(missing, missing)];
         let reported = unused_vmids(&layout, &settings).join("\n");
         assert!(!reported.contains("101"), "{reported}");
-        for words in [
-            "VM 555, but",
-            "VM 999, but",
-            "VM 103 has settings, but it is not managed",
-        ] {
+        for words in ["VM 555, but", "VM 999, but", "VM 103 has settings, but it is not managed"] {
             assert!(reported.contains(words), "{words}: {reported}");
         }
     }

@@ -30,22 +30,15 @@ pub(crate) fn own_use(layout: &Layout, running: &[LocalGuest]) -> Option<Mib> {
     let (memory, unknown) = (NodeMemory::read(&layout.proc()).ok()?, VmConfig::parse(""));
     let of_vm = |id: VmId| {
         let guest = running.iter().find(|it| it.id == id);
-        let config = guest
-            .and_then(|it| it.config.as_deref().ok())
-            .unwrap_or(&unknown);
+        let config = guest.and_then(|it| it.config.as_deref().ok()).unwrap_or(&unknown);
         let in_huge_pages = config.hugepages.map_or(Mib::ZERO, |_| config.memory);
         Some(Cgroup::new(layout, id).memory().ok()?.occupied(config) + in_huge_pages)
     };
     let of_container = |id| Some(ContainerCgroup::new(layout, id).memory().ok()?.occupied());
     let by_vms: Mib = guests_in(&layout.qemu_slice()).filter_map(of_vm).sum();
-    let by_containers: Mib = guests_in(&layout.container_groups())
-        .filter_map(of_container)
-        .sum();
+    let by_containers: Mib = guests_in(&layout.container_groups()).filter_map(of_container).sum();
     let used = memory.total.saturating_sub(memory.free());
-    Some(
-        used.saturating_sub(by_vms + by_containers)
-            .max(LEAST_OWN_USE),
-    )
+    Some(used.saturating_sub(by_vms + by_containers).max(LEAST_OWN_USE))
 }
 
 /// The guests with a control group `101` or `101.scope` in `parent`.
@@ -63,9 +56,7 @@ pub(crate) fn peak(layout: &Layout, guest: &LocalGuest, now: Moment) -> Option<P
     let [_, spans] = reader.needs(guest.id, now - RECORDED, now).ok()?;
     // A guest under memory pressure needed more than it had. Page cache can be reclaimed.
     let [_, pressure_events] = reader.pressure_events(guest.id, now - RECORDED, now).ok()?;
-    let under_pressure = pressure_events
-        .iter()
-        .filter(|it| it.kind != PressureKind::CacheMisses);
+    let under_pressure = pressure_events.iter().filter(|it| it.kind != PressureKind::CacheMisses);
     let needs = (spans.iter().map(|span| span.peak)).chain(under_pressure.map(|event| event.size));
     Some(Peak {
         need: needs.map(Mib::from_f64).max().unwrap_or_default(),

@@ -19,10 +19,7 @@ use FailoverAnswer::{No, WithBallooning, Yes};
 
 macro_rules! recorded {
     ($name:literal) => {
-        include_str!(concat!(
-            "../../tests/data/recordings/bad-days/cluster-",
-            $name
-        ))
+        include_str!(concat!("../../tests/data/recordings/bad-days/cluster-", $name))
     };
 }
 
@@ -35,10 +32,7 @@ struct Lab {
 impl Lab {
     fn empty() -> Self {
         let root = tempfile::tempdir().unwrap();
-        let lab = Self {
-            layout: Layout::new(root.path()),
-            _root: root,
-        };
+        let lab = Self { layout: Layout::new(root.path()), _root: root };
         lab.write(".version", r#"{"starttime": 1}"#);
         lab.write("nodes/pve1/config", "");
         std::os::unix::fs::symlink("nodes/pve1", lab.layout.pve_local()).unwrap();
@@ -60,10 +54,7 @@ impl Lab {
     /// VM 101 must go to pve3, where it and VM 131 fit only with ballooning.
     fn overcommitted() -> Self {
         let lab = Self::new();
-        lab.write(
-            "ha/rules.cfg",
-            "node-affinity: a\n\tnodes pve3\n\tresources vm:101\n",
-        );
+        lab.write("ha/rules.cfg", "node-affinity: a\n\tnodes pve3\n\tresources vm:101\n");
         for (node, vm) in [(1, 101), (3, 131)] {
             lab.configure(node, vm, "memory: 12288\n");
             lab.report(node, vm, |_| {});
@@ -97,10 +88,7 @@ impl Lab {
             ..NodeOffer::default()
         }));
         edit(&mut report);
-        self.write(
-            &format!("vm-autoscale/nodes/pve{node}.json"),
-            &report.encode().unwrap(),
-        );
+        self.write(&format!("vm-autoscale/nodes/pve{node}.json"), &report.encode().unwrap());
     }
 
     fn answer(&self) -> Failover {
@@ -109,30 +97,16 @@ impl Lab {
 
     fn guest(&self, vm: u32) -> GuestFacts {
         let cluster = Cluster::read(&self.layout, NOW).unwrap().unwrap();
-        cluster
-            .facts
-            .guests
-            .into_iter()
-            .find(|it| it.id.get() == vm)
-            .unwrap()
+        cluster.facts.guests.into_iter().find(|it| it.id.get() == vm).unwrap()
     }
 }
 
 #[test]
 fn only_running_guests_need_a_node_and_no_agent_is_needed_for_a_yes() {
     let failover = Lab::new().answer();
-    let lines = failover
-        .nodes
-        .iter()
-        .map(|it| (it.ha.guests, it.all.guests, it.all.answer));
-    assert_eq!(
-        Vec::from_iter(lines),
-        [(1, 2, Yes), (0, 0, Yes), (0, 1, Yes)]
-    );
-    assert_eq!(
-        FailoverRisk::ALL.map(|it| failover.warning(it)),
-        [None, None, None]
-    );
+    let lines = failover.nodes.iter().map(|it| (it.ha.guests, it.all.guests, it.all.answer));
+    assert_eq!(Vec::from_iter(lines), [(1, 2, Yes), (0, 0, Yes), (0, 1, Yes)]);
+    assert_eq!(FailoverRisk::ALL.map(|it| failover.warning(it)), [None, None, None]);
 }
 
 #[test]
@@ -151,15 +125,9 @@ fn with_a_node_offline_its_guests_find_capacity_and_no_further_node_may_fail() {
         lab.write("ha/manager_status", status);
         let failover = lab.answer();
         let lines = failover.nodes.iter().map(|it| (it.online, it.ha.answer));
-        assert_eq!(
-            Vec::from_iter(lines),
-            [(false, Yes), (true, No), (true, No)]
-        );
+        assert_eq!(Vec::from_iter(lines), [(false, Yes), (true, No), (true, No)]);
         assert_eq!(failover.nodes[0].all.guests, 1, "VM 111 is not restarted");
-        assert_eq!(
-            failover.nodes[1].ha.obstacle,
-            Some(FailoverObstacle::Quorum)
-        );
+        assert_eq!(failover.nodes[1].ha.obstacle, Some(FailoverObstacle::Quorum));
     }
     lab.write(".members", recorded!("members-no-quorum.txt"));
     assert!(lab.answer().nodes.iter().all(|it| it.ha.answer == No));
@@ -167,31 +135,19 @@ fn with_a_node_offline_its_guests_find_capacity_and_no_further_node_may_fail() {
 
 #[test]
 fn only_an_agent_that_works_reclaims_memory() {
-    assert_eq!(
-        Lab::overcommitted().answer().nodes[0].ha.answer,
-        WithBallooning
-    );
+    assert_eq!(Lab::overcommitted().answer().nodes[0].ha.answer, WithBallooning);
     type Trouble = fn(&mut AgentReport);
     let troubles: [(Trouble, AgentObstacle); 4] = [
         (|it| it.running = false, AgentObstacle::Stopped),
-        (
-            |it| it.written = NOW - Duration::from_secs(300),
-            AgentObstacle::Stopped,
-        ),
-        (
-            |it| it.paused = Some("root".to_owned()),
-            AgentObstacle::Paused,
-        ),
+        (|it| it.written = NOW - Duration::from_secs(300), AgentObstacle::Stopped),
+        (|it| it.paused = Some("root".to_owned()), AgentObstacle::Paused),
         (|it| it.offer = None, AgentObstacle::NoOffer),
     ];
     for (edit, obstacle) in troubles {
         let lab = Lab::overcommitted();
         lab.report(3, 131, edit);
         let failover = lab.answer();
-        assert_eq!(
-            (failover.nodes[0].ha.answer, failover.nodes[2].agent),
-            (No, Some(obstacle))
-        );
+        assert_eq!((failover.nodes[0].ha.answer, failover.nodes[2].agent), (No, Some(obstacle)));
         assert!(
             failover
                 .notes
@@ -210,34 +166,19 @@ fn a_vm_counts_with_its_configured_size_whatever_its_balloon_is_now() {
     lab.configure(3, 131, "balloon: 2048\nmemory: 12288\nshares: 0\n");
     assert!(lab.guest(131).starts_reduced);
     lab.report(1, 101, |it| it.offer = None);
-    assert_eq!(
-        lab.guest(101).size,
-        Mib::gib(3),
-        "the admin has fixed the balloon"
-    );
+    assert_eq!(lab.guest(101).size, Mib::gib(3), "the admin has fixed the balloon");
     lab.write(&facts_path(101.try_into().unwrap()), "{}");
-    assert_eq!(
-        lab.guest(101).size,
-        Mib::gib(24),
-        "an agent may have lowered it"
-    );
+    assert_eq!(lab.guest(101).size, Mib::gib(24), "an agent may have lowered it");
 }
 
 #[test]
 fn a_guest_starts_with_its_pending_values() {
     let lab = Lab::new();
-    lab.configure(
-        1,
-        101,
-        "memory: 8192\nostype: win11\n[PENDING]\ncores: 4\nmemory: 4096\n",
-    );
+    lab.configure(1, 101, "memory: 8192\nostype: win11\n[PENDING]\ncores: 4\nmemory: 4096\n");
     let guest = lab.guest(101);
     assert_eq!((guest.size, guest.next_size), (Mib::gib(8), Mib::gib(4)));
     assert_eq!(guest.boot, Boot::Sudden(Mib::gib(4)));
-    assert_eq!(
-        lab.answer().nodes[0].ha.text,
-        "no: too few CPUs for guest 101"
-    );
+    assert_eq!(lab.answer().nodes[0].ha.text, "no: too few CPUs for guest 101");
 }
 
 #[test]
@@ -250,9 +191,7 @@ fn one_agent_warns_and_keeps_that_duty() {
     assert_eq!(first(), [true, false]);
     lab.report(1, 101, |it| it.running = false);
     assert!(first()[1]);
-    lab.report(3, 131, |it| {
-        Arc::make_mut(it.offer.as_mut().unwrap()).has_warned = true
-    });
+    lab.report(3, 131, |it| Arc::make_mut(it.offer.as_mut().unwrap()).has_warned = true);
     lab.report(1, 101, |_| {});
     assert!(!first()[0], "pve1 is back, but pve3 has warned");
 }
@@ -262,41 +201,19 @@ fn a_setting_that_is_not_understood_makes_the_answer_unknown_and_is_named() {
     for (file, text, setting) in [
         ("ha/rules.cfg", "rack-affinity: a\n", "rack-affinity"),
         ("ha/rules.cfg", "node-affinity: a\n\tweight 2\n", "weight"),
-        (
-            "ha/rules.cfg",
-            "node-affinity: a\n\taffinity soft\n",
-            "affinity soft",
-        ),
-        (
-            "ha/groups.cfg",
-            "group: a\n\tnodes pve2:high\n",
-            "nodes pve2:high",
-        ),
-        (
-            "ha/resources.cfg",
-            "vm: 101\n\tstate standby\n",
-            "state standby",
-        ),
+        ("ha/rules.cfg", "node-affinity: a\n\taffinity soft\n", "affinity soft"),
+        ("ha/groups.cfg", "group: a\n\tnodes pve2:high\n", "nodes pve2:high"),
+        ("ha/resources.cfg", "vm: 101\n\tstate standby\n", "state standby"),
         ("datacenter.cfg", "crs: ha=clever\n", "ha=clever"),
-        (
-            "corosync.conf",
-            "quorum {\n expected_votes: 5\n}\n",
-            "expected_votes",
-        ),
+        ("corosync.conf", "quorum {\n expected_votes: 5\n}\n", "expected_votes"),
     ] {
         let lab = Lab::new();
         lab.write(file, text);
         let failover = lab.answer();
         let (ha, summary) = (&failover.nodes[0].ha, &failover.summary);
         assert_eq!((ha.answer, ha.unknown, &*ha.text), (No, true, "unknown"));
-        assert!(
-            summary.ends_with(&format!("`{setting}` in {file}.")),
-            "{summary}"
-        );
-        assert_eq!(
-            FailoverRisk::ALL.map(|it| failover.warning(it)),
-            [None, None, None]
-        );
+        assert!(summary.ends_with(&format!("`{setting}` in {file}.")), "{summary}");
+        assert_eq!(FailoverRisk::ALL.map(|it| failover.warning(it)), [None, None, None]);
     }
 }
 
@@ -325,10 +242,7 @@ fn a_guest_starts_only_where_its_disks_and_devices_are() {
             "cicustom: user=nas:snippets/web.yaml",
             "no: a cloud-init file of guest 101 is not on pve2",
         ),
-        (
-            "cicustom: user=gluster:snippets/web.yaml,network=local:snippets/net.yaml",
-            UNCHECKED,
-        ),
+        ("cicustom: user=gluster:snippets/web.yaml,network=local:snippets/net.yaml", UNCHECKED),
         ("cicustom: user=gluster:snippets/web.yaml", "yes"),
         ("scsi1: /dev/sdb,shared=1", "yes"),
         ("ide2: local:iso/debian.iso,media=cdrom", &disk),
@@ -350,23 +264,13 @@ fn a_guest_starts_only_where_its_disks_and_devices_are() {
 fn a_hookscript_counts_as_the_new_node_has_it() {
     use std::os::unix::fs::PermissionsExt;
     let lab = Lab::overcommitted();
-    lab.configure(
-        1,
-        101,
-        "hookscript: local:snippets/own.sh\nmemory: 12288\nostype: win11\n",
-    );
+    lab.configure(1, 101, "hookscript: local:snippets/own.sh\nmemory: 12288\nostype: win11\n");
     let too_fast = "no: 5 GiB lacking on pve3; guests boot faster than ballooning works";
-    assert_eq!(
-        lab.answer().nodes[0].ha.text,
-        too_fast,
-        "pve3 has not looked"
-    );
+    assert_eq!(lab.answer().nodes[0].ha.text, too_fast, "pve3 has not looked");
     let answer = || {
         let cluster = Cluster::read(&lab.layout, NOW).unwrap().unwrap();
         let scripts = cluster.local_hookscripts(&lab.layout);
-        lab.report(3, 131, |it| {
-            Arc::make_mut(it.offer.as_mut().unwrap()).hookscripts = scripts
-        });
+        lab.report(3, 131, |it| Arc::make_mut(it.offer.as_mut().unwrap()).hookscripts = scripts);
         lab.answer().nodes.remove(0).ha.text
     };
     let missing = "no: the hookscript of guest 101 is not on pve3";
@@ -388,15 +292,9 @@ fn a_hookscript_counts_as_the_new_node_has_it() {
 #[test]
 fn the_own_use_of_a_node_counts_with_its_peak_of_30_days() {
     let mut peaks = OwnPeaks::default();
-    for (day, used, highest) in [
-        (0, 6, 6),
-        (0, 26, 26),
-        (0, 6, 26),
-        (9, 12, 26),
-        (29, 6, 26),
-        (31, 6, 12),
-        (40, 6, 6),
-    ] {
+    for (day, used, highest) in
+        [(0, 6, 6), (0, 26, 26), (0, 6, 26), (9, 12, 26), (29, 6, 26), (31, 6, 12), (40, 6, 6)]
+    {
         peaks.note(NOW + Duration::from_secs(day * 86_400), Mib::gib(used));
         assert_eq!(peaks.highest(), Some(Mib::gib(highest)), "day {day}");
     }
@@ -420,9 +318,7 @@ fn more_guests_fit_beside_a_container_whose_peak_is_known() {
         };
         let guests = vec![guest(101, "qemu", 2048), guest(200, "lxc", 32_768)];
         let report = NeedReport::new(NOW, node.node.clone(), guests);
-        MoreGuests::at_sufficient_sizes(&[&report], &[node], None)
-            .unwrap()
-            .count
+        MoreGuests::at_sufficient_sizes(&[&report], &[node], None).unwrap().count
     };
     assert_eq!([true, false].map(count), [0, 11]);
 }

@@ -70,10 +70,7 @@ impl Warnings {
         let mut before = std::mem::take(&mut self.open);
         for (node, (presence, until)) in &self.nodes {
             if *presence == Presence::Offline && *until <= now {
-                self.open.insert(
-                    Problem::NodeOffline(node.clone()),
-                    answer.offline_warning(node),
-                );
+                self.open.insert(Problem::NodeOffline(node.clone()), answer.offline_warning(node));
             }
         }
         let is_quiet = self.nodes.values().any(|(_, until)| now < *until);

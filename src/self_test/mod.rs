@@ -126,10 +126,7 @@ impl SelfTest<'_> {
         let tested = async {
             self.begin("create the VM")?;
             vms.create(vm, &kernel, &archive, self.report.kvm).await?;
-            self.end(
-                StepResult::Pass,
-                format!("VM {vm}, without disk or network"),
-            );
+            self.end(StepResult::Pass, format!("VM {vm}, without disk or network"));
             self.begin("boot")?;
             vms.qm("start", vm, &[]).await?;
             self.scale(&vms, vm).await
@@ -195,9 +192,7 @@ impl SelfTest<'_> {
         let cgroup = Cgroup::new(self.layout, vm);
         self.begin("reclaim memory")?;
         let before = cgroup.memory()?.without_cache();
-        let (seen, took) = self
-            .change(vm, Method::Balloon, [all, less], reduced)
-            .await?;
+        let (seen, took) = self.change(vm, Method::Balloon, [all, less], reduced).await?;
 
         self.begin("balloon speed")?;
         let freed = Mib(before.saturating_sub(cgroup.memory()?.without_cache()) >> 20);
@@ -261,14 +256,7 @@ impl SelfTest<'_> {
         let qm = Qm::new(self.layout, CommandLimits::default());
         let executor = Executor::new(self.layout.clone(), self.node.clone(), qm.clone());
         let (name, reason) = (Default::default(), Reason::Fits);
-        let change = Change {
-            vm,
-            name,
-            method,
-            from,
-            to,
-            reason,
-        };
+        let change = Change { vm, name, method, from, to, reason };
         let began = Instant::now();
         let outcome = executor.change_unrecorded(&qm, &change).await;
         ensure!(outcome.is_on_course(), "{outcome}");

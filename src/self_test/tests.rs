@@ -8,26 +8,14 @@ fn only_an_unedited_vm_with_its_own_vmid_in_args_is_a_test_vm() {
     let args = "args: -append 'quiet vm_autoscale_self_test=999999 quiet'\n";
     for (more, origin) in [
         (args.to_owned(), Origin::SelfTest),
-        (
-            format!("#note\n{args}lock: backup\n\n[PENDING]\nvcpus: 1\n"),
-            Origin::SelfTest,
-        ),
+        (format!("#note\n{args}lock: backup\n\n[PENDING]\nvcpus: 1\n"), Origin::SelfTest),
         (String::new(), Origin::Other),
         (format!("#{args}"), Origin::Other),
         (args.replace("999999", "999998"), Origin::Other),
         (args.replace("999999", "9999990"), Origin::Other),
-        (
-            format!("{args}scsi0: local:vm-999999-disk-0\n"),
-            Origin::Edited,
-        ),
-        (
-            format!("{args}unused0: local:vm-999999-disk-0\n"),
-            Origin::Edited,
-        ),
-        (
-            format!("{args}[PENDING]\nsata0: local:vm-999999-disk-0\n"),
-            Origin::Edited,
-        ),
+        (format!("{args}scsi0: local:vm-999999-disk-0\n"), Origin::Edited),
+        (format!("{args}unused0: local:vm-999999-disk-0\n"), Origin::Edited),
+        (format!("{args}[PENDING]\nsata0: local:vm-999999-disk-0\n"), Origin::Edited),
         (
             format!("{args}parent: self-test\n[self-test]\n{args}snaptime: 1\nvmstate: local:a\n"),
             Origin::SelfTest,
@@ -48,12 +36,7 @@ fn each_kernel_module_is_loaded_once_and_after_its_dependencies() {
     );
     assert_eq!(
         memory_modules(&all),
-        [
-            "k/ring.ko",
-            "k/virtio.ko",
-            "k/virtio_pci.ko.xz",
-            "k/virtio_balloon.ko"
-        ]
+        ["k/ring.ko", "k/virtio.ko", "k/virtio_pci.ko.xz", "k/virtio_balloon.ko"]
     );
 }
 

@@ -76,9 +76,7 @@ impl Origin {
 /// The VMIDs for a test VM: [`VMIDS`], or as many at the end of the range that the datacenter enforces.
 fn vmids(layout: &Layout) -> Result<RangeInclusive<u32>> {
     let at_end = |all: RangeInclusive<u32>| {
-        all.end()
-            .saturating_sub(VMIDS.end() - VMIDS.start())
-            .max(*all.start())..=*all.end()
+        all.end().saturating_sub(VMIDS.end() - VMIDS.start()).max(*all.start())..=*all.end()
     };
     Ok(enforced_vmids(layout)?.map_or(VMIDS, at_end))
 }
@@ -110,10 +108,7 @@ pub(crate) fn leftover_warnings(layout: &Layout, node: &NodeName) -> Vec<Finding
     let mut warnings = Vec::new();
     for (origin, advice) in [
         (Origin::SelfTest, "; the next self-test removes it, or run"),
-        (
-            Origin::Edited,
-            ", and was edited since; if you do not need it, run",
-        ),
+        (Origin::Edited, ", and was edited since; if you do not need it, run"),
     ] {
         // Other checks report the files that cannot be read.
         let vms = find(layout, node, origin).unwrap_or_default();
@@ -138,10 +133,7 @@ impl<'a> TestVms<'a> {
     pub(super) fn lock(layout: &'a Layout, node: &'a NodeName) -> Result<Self> {
         let (path, mut options) = (lock_path(layout), File::options());
         options.read(true).append(true).create(true).mode(0o600);
-        let directory = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(layout.run_dir());
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(layout.run_dir());
         let lock = directory.and_then(|()| options.open(&path));
         let lock = lock.with_context(|| format!("cannot open {}", path.display()))?;
         match lock.try_lock() {
@@ -183,12 +175,7 @@ impl<'a> TestVms<'a> {
         fs::write(&initramfs, archive).context("cannot write the initramfs to /run")?;
         // The excluding tag alone does not take a guest with limits out of `select.vms`.
         mark_released(&Mounted::new(self.layout.clone()), vm, true)?;
-        let append = format!(
-            "rdinit={}{}{}",
-            guest::INIT,
-            proof(vm),
-            guest::KERNEL_OPTIONS
-        );
+        let append = format!("rdinit={}{}{}", guest::INIT, proof(vm), guest::KERNEL_OPTIONS);
         let (kernel, initramfs) = (kernel.display(), initramfs.display());
         let device = Device::for_growth(
             &VmConfig::parse(&format!("memory: {}", MEMORY.0)),
@@ -199,8 +186,7 @@ impl<'a> TestVms<'a> {
         let args = format!("{device} -kernel '{kernel}' -initrd '{initramfs}' -append '{append}'");
         let (memory, kvm) = (MEMORY.0.to_string(), if kvm { "1" } else { "0" });
         let computed = [("kvm", kvm), ("memory", &memory), ("args", &args)];
-        self.qm("create", vm, &[&OPTIONS[..], &computed].concat())
-            .await
+        self.qm("create", vm, &[&OPTIONS[..], &computed].concat()).await
     }
 
     /// Removes the files of the test, and `vm` if it is a test VM.
@@ -235,9 +221,7 @@ impl<'a> TestVms<'a> {
     }
 
     pub(super) async fn qm(&self, verb: &str, vm: VmId, options: &[(&str, &str)]) -> Result<()> {
-        let words = options
-            .iter()
-            .map(|(key, value)| format!("--{key}={value}"));
+        let words = options.iter().map(|(key, value)| format!("--{key}={value}"));
         self.run(verb, vm, &Vec::from_iter(words)).await
     }
 
@@ -245,13 +229,8 @@ impl<'a> TestVms<'a> {
     async fn run(&self, verb: &str, vm: VmId, words: &[String]) -> Result<()> {
         let args = [&[verb.to_owned(), vm.to_string()], words].concat();
         let (qm, limit) = (self.layout.qm(), CommandLimits::default().change);
-        let done = command::run_holding(
-            &qm,
-            &args,
-            self.lock.try_clone(),
-            limit,
-            std::future::pending(),
-        );
+        let done =
+            command::run_holding(&qm, &args, self.lock.try_clone(), limit, std::future::pending());
         error::check(done.await)
             .map_err(|error| anyhow!("`qm {verb} {vm}` failed: {}", error.cause))?;
         Ok(())

@@ -34,12 +34,8 @@ impl Charts {
 
     /// The charts with their legend and their axes. A longer run is drawn at a smaller scale.
     pub(super) fn picture(&self) -> String {
-        let blocks = [
-            ('█', AnsiColor::Green),
-            ('▒', AnsiColor::Red),
-            ('░', AnsiColor::Blue),
-        ]
-        .map(|(block, colour)| styled(colour.on_default(), block));
+        let blocks = [('█', AnsiColor::Green), ('▒', AnsiColor::Red), ('░', AnsiColor::Blue)]
+            .map(|(block, colour)| styled(colour.on_default(), block));
         let [used, missing, free] = &blocks;
         let scale = self.0.len().div_ceil(COLUMNS).max(1);
         let row = |resource: usize, amount: u32| {
@@ -60,18 +56,9 @@ impl Charts {
         let axis = format!("      {axis:<COLUMNS$}");
 
         let mut lines = vec![format!("{:<39}{:>6}", "vCPUs", "GiB")];
-        lines.extend(
-            (1..=ROWS)
-                .rev()
-                .map(|n| format!("{} {}", row(0, n), row(1, n))),
-        );
+        lines.extend((1..=ROWS).rev().map(|n| format!("{} {}", row(0, n), row(1, n))));
         lines.push(format!("{axis} {axis}"));
-        lines.push(format!(
-            "      {used} used   {missing} needed, but missing   {free} free"
-        ));
-        lines
-            .iter()
-            .map(|line| format!("{}\n", line.trim_end()))
-            .collect()
+        lines.push(format!("      {used} used   {missing} needed, but missing   {free} free"));
+        lines.iter().map(|line| format!("{}\n", line.trim_end())).collect()
     }
 }

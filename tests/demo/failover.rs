@@ -72,26 +72,16 @@ pub(super) async fn show(screen: impl Future<Output = Result<Screen>>) -> Result
 async fn ask(root: &Path, expected: FailoverAnswer) -> Result<String> {
     let began = Instant::now();
     loop {
-        let json = run(
-            &root.join(AGENT),
-            &["report", "--cluster", "--output-format", "json"],
-        )
-        .await?;
+        let json =
+            run(&root.join(AGENT), &["report", "--cluster", "--output-format", "json"]).await?;
         let report: NeedReport = serde_json::from_slice(&json)?;
         let Failover { nodes, summary, .. } =
             report.failover.context("the report has no answer")?;
-        if nodes
-            .iter()
-            .all(|loss| loss.agent.is_none() && loss.ha.answer == expected)
-        {
+        if nodes.iter().all(|loss| loss.agent.is_none() && loss.ha.answer == expected) {
             let lost = nodes.into_iter().find(|loss| loss.node.as_str() == LOST);
             return Ok(lost.context("the report lacks the node")?.ha.text);
         }
-        ensure!(
-            began.elapsed() < PATIENCE,
-            "the answer is not {:?}: {summary}",
-            expected.words()
-        );
+        ensure!(began.elapsed() < PATIENCE, "the answer is not {:?}: {summary}", expected.words());
     }
 }
 
@@ -134,10 +124,7 @@ async fn fail(roots: &[PathBuf; 2], before: &str, screen: &mut Screen) -> Result
             ));
             return Ok(());
         }
-        ensure!(
-            began.elapsed() < PATIENCE,
-            "the failover has not ended:\n{picture}"
-        );
+        ensure!(began.elapsed() < PATIENCE, "the failover has not ended:\n{picture}");
         screen.draw(&picture);
         sleep(REDRAW).await;
     }
@@ -163,10 +150,5 @@ fn rows(title: &str, nodes: &[Truth]) -> String {
             vms.len(),
         )
     };
-    SURVIVORS
-        .into_iter()
-        .zip([title, ""])
-        .zip(nodes)
-        .map(row)
-        .collect()
+    SURVIVORS.into_iter().zip([title, ""]).zip(nodes).map(row).collect()
 }

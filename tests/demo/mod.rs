@@ -33,10 +33,8 @@ Try it yourself on a simulated node: cargo run --bin pve-sim -- play";
 
 /// Runs the demo. Fails if the agent does not do what a part announces.
 pub(crate) fn run(plain: bool) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     runtime.block_on(async {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;

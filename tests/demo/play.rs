@@ -79,9 +79,7 @@ pub(crate) fn play(nodes: u32, with_page: bool) -> Result<()> {
         !with_page || cfg!(feature = "tls"),
         "the web page needs a build with `--features tls`"
     );
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         // The shell and its programs handle Ctrl-C.
         let _interrupts = signal(SignalKind::interrupt())?;
@@ -123,11 +121,7 @@ async fn play_cluster(nodes: u32, with_page: bool) -> Result<()> {
 
 /// Runs the user's shell on the node pve1 under `root`, and its web page.
 async fn visit(root: &Path, welcome: &str, with_page: bool) -> Result<()> {
-    let _web = if with_page {
-        Some(page::serve(root).await?)
-    } else {
-        None
-    };
+    let _web = if with_page { Some(page::serve(root).await?) } else { None };
     let mut shell = bash(root)?;
     if interactive(&mut shell, root)? {
         anstream::print!("{welcome}\n");
@@ -154,10 +148,7 @@ fn interactive(bash: &mut Command, root: &Path) -> Result<bool> {
     }
     let (rc, name) = (root.join(STATE_DIR).join("bashrc"), node_name(root)?);
     let completion = "eval \"$(vm-autoscale completions bash)\"";
-    fs::write(
-        &rc,
-        format!("PS1='root@{name} (simulated)# '\n{completion}\n"),
-    )?;
+    fs::write(&rc, format!("PS1='root@{name} (simulated)# '\n{completion}\n"))?;
     bash.arg("--rcfile").arg(rc).arg("-i");
     Ok(true)
 }
@@ -178,10 +169,8 @@ pub(crate) fn load(root: &Path, words: &[String]) -> Result<()> {
 }
 
 fn show(root: &Path) -> Result<()> {
-    let mut text = format!(
-        "{:<16}{:>6}{:>6}  cores {:>6}{:>6}  GiB\n",
-        "VM", "wants", "has", "wants", "has"
-    );
+    let mut text =
+        format!("{:<16}{:>6}{:>6}  cores {:>6}{:>6}  GiB\n", "VM", "wants", "has", "wants", "has");
     let mut row = |guest: String, cpu: (f64, f64), memory: (f64, f64)| {
         let ((wants, has), gib) = (cpu, |mib: f64| mib / 1024.0);
         text += &format!(
@@ -190,9 +179,7 @@ fn show(root: &Path) -> Result<()> {
             gib(memory.1),
         );
     };
-    let Truth {
-        vms, containers, ..
-    } = truth(root)?;
+    let Truth { vms, containers, .. } = truth(root)?;
     for (id, vm) in vms {
         row(
             format!("{id} {}", vm.name),
@@ -212,9 +199,7 @@ fn show(root: &Path) -> Result<()> {
 }
 
 fn change(root: &Path, vm: &str, what: &str, amount: &str) -> Result<()> {
-    let id: u32 = vm
-        .parse()
-        .with_context(|| format!("{vm:?} is not a VMID"))?;
+    let id: u32 = vm.parse().with_context(|| format!("{vm:?} is not a VMID"))?;
     let roots = remote::roots(root);
     let used = roots.iter().find_map(|root| {
         let truth = truth(root).ok()?;
@@ -233,12 +218,8 @@ fn change(root: &Path, vm: &str, what: &str, amount: &str) -> Result<()> {
     }
     // The time of a new load starts at zero, so its memory begins at the present usage.
     if let Some(to) = memory {
-        load.memory_mib = Curve::Ramp(Ramp {
-            from: used,
-            to,
-            over_s: (to - used).abs() / RATE,
-            after_s: 0.0,
-        });
+        load.memory_mib =
+            Curve::Ramp(Ramp { from: used, to, over_s: (to - used).abs() / RATE, after_s: 0.0 });
     }
     // The load follows the guest to another node.
     for root in &roots {
@@ -277,19 +258,13 @@ fn wanted(root: &Path, vm: u32, used: f64) -> f64 {
 }
 
 fn cores(amount: &str) -> Result<f64> {
-    let cores = amount
-        .parse()
-        .ok()
-        .filter(|cores| (0.0..=1024.0).contains(cores));
+    let cores = amount.parse().ok().filter(|cores| (0.0..=1024.0).contains(cores));
     cores.with_context(|| format!("{amount:?}: must be a number of cores, 0 to 1024"))
 }
 
 fn gibibytes(amount: &str) -> Result<f64> {
     let number = amount.trim_end_matches("GiB");
-    let size = number
-        .parse()
-        .ok()
-        .filter(|size| (0.0..=1024.0).contains(size));
+    let size = number.parse().ok().filter(|size| (0.0..=1024.0).contains(size));
     size.with_context(|| format!("{amount:?}: must be a size such as 3GiB, 0 to 1024"))
 }
 
@@ -307,16 +282,11 @@ fn first_load(root: &Path, vm: u32) -> Result<Load> {
 pub(crate) fn reload(root: &Path, words: &[String]) -> Result<()> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     ensure!(
-        matches!(
-            words[..],
-            ["reload", "vm-autoscale" | "vm-autoscale.service"]
-        ),
+        matches!(words[..], ["reload", "vm-autoscale" | "vm-autoscale.service"]),
         "the simulated node has only `systemctl reload vm-autoscale`"
     );
     let agent = root.join("usr/bin/vm-autoscale");
-    let checked = Command::new(agent)
-        .args(["check-config", "--quiet"])
-        .status()?;
+    let checked = Command::new(agent).args(["check-config", "--quiet"]).status()?;
     ensure!(checked.success(), "the configuration was not reloaded");
     let state = State::read(&Layout::new(root).state_file())?;
     let agent = Pid::from_raw(i32::try_from(state.agent.pid)?);

@@ -76,10 +76,7 @@ pub(super) async fn show(screen: &mut Screen) -> Result<()> {
         "1. Watch a VM with 2 vCPUs and 4 GiB get more of both while it runs, and\n   \
          return to its configured size afterwards.",
     );
-    let mut spec = VmSpec {
-        config: Some(OPTIONS.to_owned()),
-        ..VmSpec::default()
-    };
+    let mut spec = VmSpec { config: Some(OPTIONS.to_owned()), ..VmSpec::default() };
     spec.load = load(IDLE.0, Curve::Constant(IDLE.1));
     let mut rise = Rise {
         testbed: Testbed::build(VM, spec).await?,
@@ -93,31 +90,20 @@ pub(super) async fn show(screen: &mut Screen) -> Result<()> {
     rise.began = Some(Instant::now());
     rise.stay().await?;
 
-    let ramp = Ramp {
-        from: IDLE.1,
-        to: BUSY.1,
-        over_s: (BUSY.1 - IDLE.1) / RATE,
-        after_s: 0.0,
-    };
+    let ramp = Ramp { from: IDLE.1, to: BUSY.1, over_s: (BUSY.1 - IDLE.1) / RATE, after_s: 0.0 };
     set_load(rise.testbed.root(), VM, load(BUSY.0, Curve::Ramp(ramp)))?;
     rise.note("The load rises to 3 cores and 5 GiB. The journal says:");
-    rise.until(|vm| vm.cpu_used >= BUSY.0 * 0.98 && vm.memory_used_mib >= BUSY.1 * 0.98)
-        .await?;
+    rise.until(|vm| vm.cpu_used >= BUSY.0 * 0.98 && vm.memory_used_mib >= BUSY.1 * 0.98).await?;
     rise.stay().await?;
 
     rise.messages = None;
-    set_load(
-        rise.testbed.root(),
-        VM,
-        load(IDLE.0, Curve::Constant(IDLE.1)),
-    )?;
+    set_load(rise.testbed.root(), VM, load(IDLE.0, Curve::Constant(IDLE.1)))?;
     rise.testbed.configure(&format!("{FILE}{NO_WAITING}"))?;
     rise.note(
         "The load ends. By default, the VM keeps its size for 30 minutes to a few hours. The demo now switches to \
          settings that do not wait.",
     );
-    rise.until(|vm| vm.vcpus_online == VCPUS && vm.plugged_mib < VirtioMem::REMAINDER.0)
-        .await?;
+    rise.until(|vm| vm.vcpus_online == VCPUS && vm.plugged_mib < VirtioMem::REMAINDER.0).await?;
     rise.note("The VM is back at its configured size.");
     rise.stay().await?;
     rise.screen.leave(&rise.picture(usize::MAX));
@@ -125,11 +111,7 @@ pub(super) async fn show(screen: &mut Screen) -> Result<()> {
 }
 
 fn load(cores: f64, memory_mib: Curve) -> Load {
-    Load {
-        cpu: Curve::Constant(cores),
-        memory_mib,
-        ..Load::default()
-    }
+    Load { cpu: Curve::Constant(cores), memory_mib, ..Load::default() }
 }
 
 impl Rise<'_> {
@@ -141,21 +123,12 @@ impl Rise<'_> {
         self.testbed.configure(FILE)?;
         let reboot = format!("qm reboot {VM}");
         let asked = Instant::now();
-        while !self
-            .testbed
-            .journal()?
-            .iter()
-            .any(|it| it.contains(&reboot))
-        {
+        while !self.testbed.journal()?.iter().any(|it| it.contains(&reboot)) {
             self.advance(asked).await?;
         }
         self.stay().await?;
         self.command(&reboot);
-        run(
-            &self.testbed.path("usr/sbin/qm"),
-            &["reboot", &VM.to_string()],
-        )
-        .await?;
+        run(&self.testbed.path("usr/sbin/qm"), &["reboot", &VM.to_string()]).await?;
         // The agent tests the guest with a small plug, and takes it back.
         self.until(|vm| vm.plugged_mib > 0).await?;
         self.until(|vm| vm.requested_mib == 0).await?;
@@ -166,8 +139,7 @@ impl Rise<'_> {
     }
 
     fn command(&mut self, line: &str) {
-        self.events
-            .push(styled(Style::new().bold(), format_args!("# {line}")));
+        self.events.push(styled(Style::new().bold(), format_args!("# {line}")));
     }
 
     fn note(&mut self, text: &str) {
@@ -211,20 +183,13 @@ impl Rise<'_> {
                 needed: vm.memory_used_mib / 1024.0,
                 allocated: (vm.balloon_mib + vm.plugged_mib) as f64 / 1024.0,
             };
-            self.charts
-                .extend(began.elapsed().as_secs_f64(), cpu, memory);
+            self.charts.extend(began.elapsed().as_secs_f64(), cpu, memory);
         }
         self.follow_journal()?;
-        let picture = self.picture(if self.began.is_some() {
-            LINES_BELOW
-        } else {
-            2 * LINES_BELOW
-        });
+        let picture =
+            self.picture(if self.began.is_some() { LINES_BELOW } else { 2 * LINES_BELOW });
         self.screen.draw(&picture);
-        ensure!(
-            since.elapsed() < PATIENCE,
-            "the VM was not scaled:\n{picture}"
-        );
+        ensure!(since.elapsed() < PATIENCE, "the VM was not scaled:\n{picture}");
         Ok(vm)
     }
 
@@ -235,16 +200,9 @@ impl Rise<'_> {
         };
         let journal = self.testbed.journal()?;
         let about_vm = format!("VM {VM}");
-        for message in journal[seen..]
-            .iter()
-            .filter(|it| it.starts_with(&about_vm))
-        {
+        for message in journal[seen..].iter().filter(|it| it.starts_with(&about_vm)) {
             let lines = wrapped(&format!("journal  {message}"), WIDTH);
-            self.events.extend(
-                lines
-                    .lines()
-                    .map(|line| styled(Style::new().dimmed(), line)),
-            );
+            self.events.extend(lines.lines().map(|line| styled(Style::new().dimmed(), line)));
         }
         self.messages = Some(journal.len());
         Ok(())

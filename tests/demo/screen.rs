@@ -21,10 +21,7 @@ impl Screen {
     pub(crate) fn new(plain: bool) -> Self {
         let fits = terminal_size::terminal_size()
             .is_some_and(|(width, height)| usize::from(width.0) >= COLUMNS && height.0 >= ROWS);
-        Self {
-            moves: !plain && fits && std::io::stdout().is_terminal(),
-            drawn: 0,
-        }
+        Self { moves: !plain && fits && std::io::stdout().is_terminal(), drawn: 0 }
     }
 
     /// Replaces the last picture, if pictures are animated.

@@ -39,10 +39,7 @@ pub(crate) struct Testbed {
 impl Testbed {
     /// Starts a node with one VM and the agent on it. Returns after the first decision of the agent.
     pub(crate) async fn build(id: u32, vm: VmSpec) -> Result<Self> {
-        let mut scenario = Scenario {
-            vms: [(id, vm)].into(),
-            ..Scenario::default()
-        };
+        let mut scenario = Scenario { vms: [(id, vm)].into(), ..Scenario::default() };
         scenario.node.update_ms = UPDATE_MS;
         Self::start(&scenario, |_| Ok(())).await
     }
@@ -54,10 +51,7 @@ impl Testbed {
     ) -> Result<Self> {
         let dir = TemporaryDir::new()?;
         let testbed = Self::under(dir.0.clone(), scenario, before_agent).await?;
-        Ok(Self {
-            _dir: Some(dir),
-            ..testbed
-        })
+        Ok(Self { _dir: Some(dir), ..testbed })
     }
 
     /// The same under a root directory that the caller removes.
@@ -73,10 +67,7 @@ impl Testbed {
         fs::set_permissions(&config, fs::Permissions::from_mode(0o640))?;
         let state = root.join(STATE_DIR);
         write(&state.join("delays.yaml"), DELAYS)?;
-        write(
-            &state.join("scenario.yaml"),
-            &serde_yaml::to_string(&scenario)?,
-        )?;
+        write(&state.join("scenario.yaml"), &serde_yaml::to_string(&scenario)?)?;
         let node = start(
             Command::new(&binary).args(["node", "--with-parent", "--root"]),
             &root,
@@ -91,12 +82,7 @@ impl Testbed {
             symlink(&binary, root.join("usr/bin").join(name))?;
         }
         before_agent(&root)?;
-        Ok(Self {
-            node,
-            agent: start_agent(&root).await?,
-            root,
-            _dir: None,
-        })
+        Ok(Self { node, agent: start_agent(&root).await?, root, _dir: None })
     }
 
     /// Replaces the agent's configuration, and reloads it.
@@ -183,10 +169,7 @@ pub(crate) fn truth(root: &Path) -> Result<Truth> {
 pub(crate) async fn run(program: &Path, words: &[&str]) -> Result<Vec<u8>> {
     let mut command = Command::new(program);
     command.args(words).kill_on_drop(true).stdin(Stdio::null());
-    let child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let ended = child.wait_with_output().await?;
     // With 3, a command asks for attention.
     ensure!(
@@ -208,10 +191,7 @@ pub(crate) fn set_load(root: &Path, vm: u32, load: Load) -> Result<()> {
 fn send(root: &Path, subject: &str, order: &Order) -> Result<PathBuf> {
     let state = root.join(STATE_DIR);
     let name = format!("{:010}-{subject}.json", std::process::id());
-    let (made, file) = (
-        state.join("tmp").join(&name),
-        state.join("control").join(&name),
-    );
+    let (made, file) = (state.join("tmp").join(&name), state.join("control").join(&name));
     // The file is renamed, so that the node reads it completely.
     fs::write(&made, serde_json::to_string(order)?)?;
     fs::rename(&made, &file).context("the node takes no command")?;
@@ -232,11 +212,7 @@ async fn start_agent(root: &Path) -> Result<Child> {
 /// Waits until `file` exists.
 async fn appears(file: &Path) -> Result<()> {
     let has_appeared = within_20_s(|| file.exists()).await;
-    ensure!(
-        has_appeared,
-        "{} did not appear within 20 s",
-        file.display()
-    );
+    ensure!(has_appeared, "{} did not appear within 20 s", file.display());
     Ok(())
 }
 

@@ -30,11 +30,7 @@ impl Files {
     }
 
     fn check_quorum(&self) -> Result<(), FilesError> {
-        if self.lacks_quorum {
-            Err(FilesError::NoQuorum)
-        } else {
-            Ok(())
-        }
+        if self.lacks_quorum { Err(FilesError::NoQuorum) } else { Ok(()) }
     }
 }
 

@@ -40,8 +40,7 @@ impl Hpa {
         let wish = if (ratio - 1.0).abs() <= TOLERANCE {
             view.allocation
         } else {
-            view.whole_steps(view.allocation * ratio)
-                .min(view.allocation * 2.0)
+            view.whole_steps(view.allocation * ratio).min(view.allocation * 2.0)
         };
         self.wishes.push_back((view.now, wish));
         while let Some((at, _)) = self.wishes.front()

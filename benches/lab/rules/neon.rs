@@ -20,10 +20,7 @@ impl Rule for Neon {
             Resource::Cpu => self.update_load(view) / LOAD_FRACTION,
             Resource::Memory => view.last() / MEMORY_FRACTION,
         };
-        RuleDecision {
-            amount: view.whole_steps(need),
-            valid_until: view.now,
-        }
+        RuleDecision { amount: view.whole_steps(need), valid_until: view.now }
     }
 }
 

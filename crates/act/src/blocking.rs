@@ -9,9 +9,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T, OutcomeCause> {
     match pools::CHANGE_FILES.run(work).await {
         Ok(result) => result,
-        Err(NoAnswer::Late(limit)) => Err(OutcomeCause::EtcPveSilent {
-            seconds: limit.as_secs(),
-        }),
+        Err(NoAnswer::Late(limit)) => Err(OutcomeCause::EtcPveSilent { seconds: limit.as_secs() }),
         Err(NoAnswer::Ended) => Err(OutcomeCause::EtcPveFailed),
     }
 }

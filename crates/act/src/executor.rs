@@ -162,12 +162,10 @@ impl Executor {
             let (outcome, now) = match slot {
                 Ok(slot) => match change.method.guest() {
                     GuestKind::Qemu => {
-                        self.attempt(&self.qemu, &change, decision, slot, &reports)
-                            .await
+                        self.attempt(&self.qemu, &change, decision, slot, &reports).await
                     }
                     GuestKind::Lxc => {
-                        self.attempt(&self.lxc, &change, decision, slot, &reports)
-                            .await
+                        self.attempt(&self.lxc, &change, decision, slot, &reports).await
                     }
                 },
                 Err(why) => {
@@ -178,13 +176,8 @@ impl Executor {
                     (Outcome::Skipped(why), read_back)
                 }
             };
-            let done = ChangeResult {
-                change,
-                outcome,
-                now,
-                at: clock::now(),
-                took: started.elapsed(),
-            };
+            let done =
+                ChangeResult { change, outcome, now, at: clock::now(), took: started.elapsed() };
             // Sending fails only while the daemon stops.
             let _ = reports.send(ExecutorUpdate::Done(Box::new(done)));
         }
@@ -215,12 +208,7 @@ impl Executor {
             Ok(made) => made,
             Err(why) => return (why, actuator.read(change.vm, change.method).await),
         };
-        let AttemptedChange {
-            config,
-            before,
-            ran,
-            was_written,
-        } = made;
+        let AttemptedChange { config, before, ran, was_written } = made;
         // Read back: first the value of the method, then whether the guest uses it.
         let (read_back, is_moving) = read_until_target(actuator, change).await;
         self.onliner.after(change);
@@ -229,9 +217,7 @@ impl Executor {
         let after = self.config(change.vm).await.ok();
         let left_pending = |after| methods::is_left_pending(change, &config, after);
         let pending = after.as_ref().is_some_and(left_pending);
-        let is_written = after
-            .as_ref()
-            .is_none_or(|after| methods::is_configured(change, after));
+        let is_written = after.as_ref().is_none_or(|after| methods::is_configured(change, after));
         let took_effect =
             methods::is_at_target(change, &read_back) && guest == GuestReaction::UsesAll;
         if was_written && !is_written && !took_effect {
@@ -277,10 +263,7 @@ impl Executor {
         let config = self.prepare(change, reports).await;
         let config = config.map_err(Outcome::Skipped)?;
         // The check of the lines and the wait for the guest's statistics can take seconds.
-        if !config
-            .configured_options()
-            .has_sizes_of(&decided_with.configured_options())
-        {
+        if !config.configured_options().has_sizes_of(&decided_with.configured_options()) {
             return Err(Outcome::Skipped(OutcomeCause::Edited));
         }
         actuator.reconcile(change, &config).await?;
@@ -330,10 +313,9 @@ impl Executor {
                 Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
                     .map_err(OutcomeCause::from_error),
                 Ok(Some(_)) => Err(OutcomeCause::Paused),
-                Err(error) => Err(OutcomeCause::PauseUnknown(
-                    layout.pause_file(),
-                    error.to_string(),
-                )),
+                Err(error) => {
+                    Err(OutcomeCause::PauseUnknown(layout.pause_file(), error.to_string()))
+                }
             }
         })
         .await

@@ -55,11 +55,7 @@ impl Floor {
     /// Waits until `size` is below the floor.
     pub(super) async fn until_above(&self, size: Mib) {
         // The channel stays open, because `self` has the sender.
-        let _ = self
-            .enforced
-            .subscribe()
-            .wait_for(|floor| *floor > size)
-            .await;
+        let _ = self.enforced.subscribe().wait_for(|floor| *floor > size).await;
     }
 }
 

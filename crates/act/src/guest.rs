@@ -72,11 +72,7 @@ pub(super) async fn guest_reaction(
         _ if !change.grows() => GuestReaction::UsesAll,
         (Method::Vcpus, _, Amount::Cpu(to)) => {
             let boots = change.reason == Reason::JustStarted;
-            let limit = if boots {
-                ONLINE_TIMEOUT_AT_BOOT
-            } else {
-                ONLINE_TIMEOUT
-            };
+            let limit = if boots { ONLINE_TIMEOUT_AT_BOOT } else { ONLINE_TIMEOUT };
             reaction_to_vcpus(layout, change.vm, to.ceil(), limit).await
         }
         (Method::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
@@ -166,10 +162,7 @@ fn reaction_to_dimm(
     if plugged.saturating_sub(used) < BLOCK.max(Mib(plugged.0 / 32)) {
         return GuestReaction::UsesAll;
     }
-    GuestReaction::UsesPart(OutcomeCause::MemoryOffline {
-        plugged,
-        online: used,
-    })
+    GuestReaction::UsesPart(OutcomeCause::MemoryOffline { plugged, online: used })
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -188,19 +181,14 @@ async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, Outcome
     let answers = qmp::query_guest_memory(&layout.qmp_socket(vm)).await;
     let answers = answers.map_err(OutcomeCause::from_error)?;
     let in_qemu = answers.memory?.total();
-    let inflated = answers
-        .balloon?
-        .map_or(Mib(0), |balloon| in_qemu.saturating_sub(balloon.actual));
+    let inflated =
+        answers.balloon?.map_or(Mib(0), |balloon| in_qemu.saturating_sub(balloon.actual));
     let stats = answers.guest_stats?;
     match stats.and_then(|stats| Some((stats.total?, stats.last_update?))) {
         Some((total, updated)) => Ok(MemoryReading {
             in_qemu,
             // The total of Windows includes the balloon (virtio-win: Balloon/app/memstat.cpp).
-            online: if total + inflated > in_qemu {
-                total
-            } else {
-                total + inflated
-            },
+            online: if total + inflated > in_qemu { total } else { total + inflated },
             inflated,
             updated,
         }),
@@ -255,14 +243,8 @@ mod tests {
     fn a_dimm_counts_when_the_guests_own_total_rose_by_it() {
         let reaction = |now, before| reaction_to_dimm(Ok(Mib(now)), before, Mib(1024));
         assert_eq!(reaction(3000, Some(Mib(1990))), GuestReaction::UsesAll);
-        assert!(matches!(
-            reaction(1990, Some(Mib(1990))),
-            GuestReaction::UsesPart(_)
-        ));
-        assert!(matches!(
-            reaction(2500, Some(Mib(1990))),
-            GuestReaction::UsesPart(_)
-        ));
+        assert!(matches!(reaction(1990, Some(Mib(1990))), GuestReaction::UsesPart(_)));
+        assert!(matches!(reaction(2500, Some(Mib(1990))), GuestReaction::UsesPart(_)));
         assert!(matches!(reaction(3000, None), GuestReaction::Unreported(_)));
         let gone = reaction_to_dimm(Err(OutcomeCause::Unsettled), Some(Mib(1)), Mib(1024));
         assert_eq!(gone, GuestReaction::Unreported(OutcomeCause::Unsettled));

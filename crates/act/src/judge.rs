@@ -82,10 +82,9 @@ pub(super) fn judge(
         return match guest {
             GuestReaction::UsesAll => Outcome::Applied,
             GuestReaction::UsesPart(what) => Outcome::Partial(with_error(ran, what.clone())),
-            GuestReaction::Unreported(why) => Outcome::Unknown(with_error(
-                ran,
-                OutcomeCause::UseUnknown(Box::new(why.clone())),
-            )),
+            GuestReaction::Unreported(why) => {
+                Outcome::Unknown(with_error(ran, OutcomeCause::UseUnknown(Box::new(why.clone()))))
+            }
         };
     }
 
@@ -117,10 +116,7 @@ pub(super) fn unrecorded_dimms(
         CommandResult::Failed(_) | CommandResult::Declined(_) | CommandResult::Interrupted(_)
     );
     let has_moved = change.method == Method::Dimm && Amount::Memory(plugged) != change.from;
-    let cause = OutcomeCause::DimmsDiffer {
-        configured,
-        plugged,
-    };
+    let cause = OutcomeCause::DimmsDiffer { configured, plugged };
     (has_failed && has_moved && plugged != configured)
         .then(|| Outcome::Partial(with_error(ran, cause)))
 }
@@ -138,11 +134,7 @@ pub(super) fn check_direction(
     let is_beyond = (position.value() - to) * (to - from).signum() > tolerance(change);
     // The check of the guest needs the exact size of the new DIMMs.
     let has_other_dimms = change.method == Method::Dimm && position != change.from;
-    if is_beyond || has_other_dimms {
-        Err(OutcomeCause::MovedMeanwhile(position))
-    } else {
-        Ok(())
-    }
+    if is_beyond || has_other_dimms { Err(OutcomeCause::MovedMeanwhile(position)) } else { Ok(()) }
 }
 
 /// The outcome of a change that did not move the value towards the target.

@@ -77,12 +77,7 @@ pub(super) struct Lxc {
 impl Lxc {
     /// The containers under `layout`, changed by `pct`.
     pub(super) fn new(layout: Layout, pct: Setter) -> Self {
-        Self {
-            layout,
-            pct,
-            turns: MemoryTurns::default(),
-            gaps: Gaps::default(),
-        }
+        Self { layout, pct, turns: MemoryTurns::default(), gaps: Gaps::default() }
     }
 
     fn group(&self, vm: VmId) -> Group {
@@ -112,9 +107,7 @@ impl Lxc {
 
     /// Gives the running container `size` and its gap, unless it has more.
     async fn raise_limits(&self, vm: VmId, size: Mib) -> io::Result<()> {
-        self.group(vm)
-            .raise_limits(size, self.gaps.hard_limit(vm, size))
-            .await
+        self.group(vm).raise_limits(size, self.gaps.hard_limit(vm, size)).await
     }
 
     /// Sets the memory with `pct`, and keeps the hard limit at `hard` if that is more.
@@ -125,8 +118,7 @@ impl Lxc {
             return CommandResult::Returned;
         }
         let set = async { CommandResult::from_set(self.pct.set(vm, &memory).await) };
-        self.keeping_hard_limit(vm, (size, hard), Box::pin(set))
-            .await
+        self.keeping_hard_limit(vm, (size, hard), Box::pin(set)).await
     }
 
     /// Increases the memory for a command: first in the kernel, at once, and then with `pct`, which needs a second to start.
@@ -193,8 +185,7 @@ impl Lxc {
         };
         let lower = |size: &Mib| Some(Mib((size.as_f64() * (1.0 - SHRINK_FRACTION)) as u64));
         let steps = std::iter::successors(lower(&filled), lower).take_while(|size| *size > to);
-        self.shrink(vm, has, &Vec::from_iter(steps), to, to, UsedCache::Stays)
-            .await
+        self.shrink(vm, has, &Vec::from_iter(steps), to, to, UsedCache::Stays).await
     }
 
     /// Shrinks the soft limit, by way of the sizes `through`, and then runs `pct`. Reverts both at the first sign of harm.
@@ -238,11 +229,7 @@ impl Lxc {
                 _ => Err(CommandResult::NothingSet(OutcomeCause::Overtaken)),
             }
         };
-        let kept = if had_soft_limit {
-            self.gaps.hard_limit(vm, to).max(configured)
-        } else {
-            to
-        };
+        let kept = if had_soft_limit { self.gaps.hard_limit(vm, to).max(configured) } else { to };
         let ran = match lowered.await {
             Ok(()) => self.set_watched(vm, &group, (from, to), kept, cache).await,
             Err(ran) => ran,
@@ -255,9 +242,7 @@ impl Lxc {
             Ok(()) => {
                 let lxc = self.clone();
                 // A note that stays does no harm.
-                let _ = pools::LOWERED_NOTES
-                    .run(move || lxc.forget_lowered(vm))
-                    .await;
+                let _ = pools::LOWERED_NOTES.run(move || lxc.forget_lowered(vm)).await;
             }
             Err(e) => {
                 tracing::warn!("CT {vm}: the agent cannot restore the soft memory limit: {e}")
@@ -473,8 +458,7 @@ impl Actuator for Lxc {
                             | Reason::UnusedGrowth => UsedCache::Goes,
                             _ => UsedCache::Stays,
                         };
-                        self.shrink(vm, from, &[], to, self.configured(vm).await, cache)
-                            .await
+                        self.shrink(vm, from, &[], to, self.configured(vm).await, cache).await
                     }
                     Err(why) => CommandResult::NothingSet(why),
                 }

@@ -90,11 +90,7 @@ pub(super) fn check_next_start(change: &Change, config: &VmConfig) -> Result<(),
 /// configured.
 fn is_all(to: Cores, config: &VmConfig) -> bool {
     let vcpus = |config: &VmConfig| {
-        if config.has_vcpu_hotplug() {
-            config.most_vcpus()
-        } else {
-            config.plugged_vcpus()
-        }
+        if config.has_vcpu_hotplug() { config.most_vcpus() } else { config.plugged_vcpus() }
     };
     to >= Cores::whole(vcpus(config).max(vcpus(config.next())))
 }
@@ -124,13 +120,8 @@ pub(super) fn is_configured(change: &Change, config: &VmConfig) -> bool {
 
 /// Whether the method has reached the target of `change`.
 pub(super) fn is_at_target(change: &Change, read_back: &Reading<Amount>) -> bool {
-    judge(
-        change,
-        &CommandResult::Returned,
-        read_back,
-        &GuestReaction::UsesAll,
-        false,
-    ) == Outcome::Applied
+    judge(change, &CommandResult::Returned, read_back, &GuestReaction::UsesAll, false)
+        == Outcome::Applied
 }
 
 /// [`Change`]s from `decide` never combine a method with an amount of the other resource, and no `qm` moves a balloon.
@@ -164,9 +155,7 @@ pub(super) async fn read(layout: &Layout, vm: VmId, method: Method) -> Reading<A
     let now = clock::now();
     if method == Method::Cpulimit {
         let cgroup = Cgroup::new(layout, vm);
-        let limit = read_process(vm, move || {
-            cgroup.cpu_limit().map_err(OutcomeCause::from_error)
-        });
+        let limit = read_process(vm, move || cgroup.cpu_limit().map_err(OutcomeCause::from_error));
         match limit.await {
             Ok(Some(limit)) => return Reading::known(Amount::Cpu(limit), now, Source::Cgroup),
             // Without a CPU limit the number of vCPUs is the limit.
@@ -178,9 +167,9 @@ pub(super) async fn read(layout: &Layout, vm: VmId, method: Method) -> Reading<A
     // All other positions come from QEMU.
     let socket = layout.qmp_socket(vm);
     let amount = match method {
-        Method::Vcpus | Method::Cpulimit => qmp::query_vcpus(&socket)
-            .await
-            .map(|v| Amount::Cpu(Cores::whole(v.len() as u32))),
+        Method::Vcpus | Method::Cpulimit => {
+            qmp::query_vcpus(&socket).await.map(|v| Amount::Cpu(Cores::whole(v.len() as u32)))
+        }
         Method::Balloon => match qmp::query_balloon(&socket).await {
             Ok(Some(balloon)) => Ok(Amount::Memory(balloon.actual)),
             Ok(None) => Err(CapabilityCause::NoBalloonDevice.to_string()),
@@ -191,9 +180,9 @@ pub(super) async fn read(layout: &Layout, vm: VmId, method: Method) -> Reading<A
             Ok(None) => Err(CapabilityCause::NoBalloonDevice.to_string()),
             Err(why) => Err(why),
         },
-        Method::Dimm => qmp::query_memory(&socket)
-            .await
-            .map(|memory| Amount::Memory(memory.total())),
+        Method::Dimm => {
+            qmp::query_memory(&socket).await.map(|memory| Amount::Memory(memory.total()))
+        }
         Method::ContainerCpuLimit | Method::Limit | Method::Cores => {
             Err(format!("a VM has no {method}"))
         }
@@ -281,13 +270,8 @@ mod tests {
 
     #[test]
     fn a_cpu_limit_is_written_so_that_pve_keeps_it() {
-        let cases = [
-            (2_300, "2.31"),
-            (2_500, "2.5"),
-            (100, "0.1"),
-            (1_101, "1.11"),
-            (200_000, "128"),
-        ];
+        let cases =
+            [(2_300, "2.31"), (2_500, "2.5"), (100, "0.1"), (1_101, "1.11"), (200_000, "128")];
         for (milli, written) in cases {
             assert_eq!(exact_cpu_limit(Cores::milli(milli)), written, "{milli}");
         }

@@ -17,11 +17,8 @@ use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents, Plugged};
 use crate::guest::ONLINE_TIMEOUT_AT_BOOT;
 
 /// The pauses before the visits after a plug. The guest lists a new device only when it has handled the ACPI event.
-pub(super) const AFTER_PLUG: [Duration; 3] = [
-    Duration::from_millis(200),
-    Duration::from_secs(1),
-    Duration::from_secs(3),
-];
+pub(super) const AFTER_PLUG: [Duration; 3] =
+    [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 /// The time between two attempts to reach the guest agent of a booting guest.
 const WHILE_BOOTING: Duration = Duration::from_secs(2);
 /// The same for memory, which the services of the guest can need at once.
@@ -52,10 +49,7 @@ struct Visits {
 
 impl Onliner {
     pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
-        Self {
-            agents: GuestAgents::new(layout.clone(), node.clone()),
-            allowed: Arc::default(),
-        }
+        Self { agents: GuestAgents::new(layout.clone(), node.clone()), allowed: Arc::default() }
     }
 
     /// Notes which VMs have the setting, and visits those in the mode `auto` that leave something offline, as after
@@ -74,9 +68,7 @@ impl Onliner {
                 Ok(own) if own.guest_agent.onlines_vcpus() => own,
                 _ => continue,
             };
-            let visits = allowed
-                .entry(vm.id)
-                .or_insert(before.remove(&vm.id).unwrap_or_default());
+            let visits = allowed.entry(vm.id).or_insert(before.remove(&vm.id).unwrap_or_default());
             visits.is_explicit = own.guest_agent == GuestAgentUse::Online;
             let is_auto = || {
                 own.scheduled_at(snapshot.at, &settings.zone).settings.mode == Mode::Auto
@@ -103,10 +95,7 @@ impl Onliner {
             }
             if is_free && is_due && offline != [None, None] && is_auto() {
                 visits.last = Some(Instant::now());
-                let now = offline
-                    .into_iter()
-                    .flatten()
-                    .map(|plugged| (Duration::ZERO, plugged));
+                let now = offline.into_iter().flatten().map(|plugged| (Duration::ZERO, plugged));
                 tokio::spawn(self.clone().visit(vm.id, now.collect()));
             }
         }
@@ -124,11 +113,8 @@ impl Onliner {
         {
             visits.vcpus = None;
             let steps = AFTER_PLUG.map(|pause| (pause, plugged));
-            let (onliner, vm, boots) = (
-                self.clone(),
-                change.vm,
-                change.reason == Reason::JustStarted,
-            );
+            let (onliner, vm, boots) =
+                (self.clone(), change.vm, change.reason == Reason::JustStarted);
             tokio::spawn(async move {
                 if boots {
                     onliner.await_guest_agent(vm, plugged).await;

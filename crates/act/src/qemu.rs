@@ -43,11 +43,7 @@ pub(super) struct Qemu {
 impl Qemu {
     /// The VMs under `layout`, changed by `setter`.
     pub(super) fn new(layout: Layout, setter: Setter) -> Self {
-        Self {
-            layout,
-            setter,
-            balloons: Arc::default(),
-        }
+        Self { layout, setter, balloons: Arc::default() }
     }
 
     /// The balloons that may still move.
@@ -69,8 +65,7 @@ impl Qemu {
 
     fn note_move(&self, vm: VmId, before: Option<MemoryReading>) {
         let at = Instant::now();
-        self.moving_balloons()
-            .insert(vm, BalloonMove { at, before });
+        self.moving_balloons().insert(vm, BalloonMove { at, before });
     }
 
     /// Lowers the target of the balloon and of virtio-mem to `size`, unless the guest has less than that or more than `most`.
@@ -136,10 +131,9 @@ impl Actuator for Qemu {
         let read = || self.read(change.vm, change.method);
         match change.method {
             Method::Vcpus => match read().await {
-                Reading::Known {
-                    value: Amount::Cpu(has),
-                    ..
-                } if has.floor() < config.plugged_vcpus() => {
+                Reading::Known { value: Amount::Cpu(has), .. }
+                    if has.floor() < config.plugged_vcpus() =>
+                {
                     let vcpus = [("vcpus", has.floor().to_string())];
                     let set = self.setter.set(change.vm, &vcpus).await;
                     match CommandResult::from_set(set) {
@@ -157,13 +151,12 @@ impl Actuator for Qemu {
             },
 
             Method::Dimm => match read().await {
-                Reading::Known {
-                    value: Amount::Memory(has),
-                    ..
-                } if has != config.memory => Err(Outcome::Refused(OutcomeCause::DimmsDiffer {
-                    configured: config.memory,
-                    plugged: has,
-                })),
+                Reading::Known { value: Amount::Memory(has), .. } if has != config.memory => {
+                    Err(Outcome::Refused(OutcomeCause::DimmsDiffer {
+                        configured: config.memory,
+                        plugged: has,
+                    }))
+                }
                 Reading::Known { .. } => Ok(()),
                 // A busy monitor does not count as a failure: a back-off would leave the guest without memory.
                 Reading::Unknown(why) => Err(Outcome::Skipped(why.into())),
@@ -226,9 +219,7 @@ impl Actuator for Qemu {
         after: &VmConfig,
     ) -> CommandResult {
         let is_unwritten = after.pending == before.pending
-            && after
-                .configured_options()
-                .has_sizes_of(&before.configured_options());
+            && after.configured_options().has_sizes_of(&before.configured_options());
         match ran {
             CommandResult::Declined(why) if is_unwritten => CommandResult::NothingSet(why),
             ran => ran,

@@ -39,8 +39,7 @@ impl Executor {
             // An admin can have replaced the pending value during the wait.
             Ok((_, config)) if !methods::is_configured(change, config.next()) => return,
             Ok((slot, config)) => {
-                slot.hold_during(self.record_and_revert(vm, option, &config))
-                    .await
+                slot.hold_during(self.record_and_revert(vm, option, &config)).await
             }
             Err(why) => {
                 let option = option.name();
@@ -55,11 +54,7 @@ impl Executor {
                 *why = why.clone().followed_by(reverted);
             }
             Outcome::Applied | Outcome::Undone(_) | Outcome::Skipped(_) => {
-                tracing::info!(
-                    VMID = vm.get(),
-                    "{kind} {vm}: {}: {reverted}",
-                    option.name()
-                );
+                tracing::info!(VMID = vm.get(), "{kind} {vm}: {}: {reverted}", option.name());
             }
         }
     }
@@ -73,8 +68,7 @@ impl Executor {
             let result = match self.slots.next_slot().await {
                 Ok(slot) => match self.left_pending(vm).await? {
                     (config, left) if left.contains(option) => {
-                        slot.hold_during(self.record_and_revert(vm, *option, &config))
-                            .await
+                        slot.hold_during(self.record_and_revert(vm, *option, &config)).await
                     }
                     // An admin has replaced the pending value during the wait.
                     _ => OutcomeCause::Edited,
@@ -119,10 +113,7 @@ impl Executor {
             && let Some(Amount::Cpu(has)) = self.qemu.read(vm, Method::Vcpus).await.get()
             && has.floor() + 1 == config.plugged_vcpus()
         {
-            steps.push(SetCommand::for_option(
-                SizeOption::Vcpus,
-                Some(has.floor().into()),
-            ));
+            steps.push(SetCommand::for_option(SizeOption::Vcpus, Some(has.floor().into())));
         }
         // The kernel gets a CPU limit before the configuration does.
         if is_agents(SizeOption::Cpulimit)
@@ -256,10 +247,7 @@ impl Executor {
                 is_progress(real, size(config), size(config.next())).then_some(Some(real))
             }
             (GuestKind::Qemu, SizeOption::Cpulimit) => {
-                let (real, next) = (
-                    self.real_cpu_limit(GuestKind::Qemu, vm).await?,
-                    config.next(),
-                );
+                let (real, next) = (self.real_cpu_limit(GuestKind::Qemu, vm).await?, config.next());
                 is_same_cpu_limit(real, next.cpulimit)
                     .then(|| next.configured_options().get(option))
             }

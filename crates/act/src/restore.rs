@@ -58,10 +58,7 @@ impl Executor {
         let slot = self.slots.next_slot().await?;
         let setter = self.setter(before.kind());
         let work = async {
-            setter
-                .check_lines(vm)
-                .await
-                .map_err(OutcomeCause::from_error)?;
+            setter.check_lines(vm).await.map_err(OutcomeCause::from_error)?;
             setter.set_configured_options(vm, before, options).await?;
             let after = self.config(vm).await?;
             // The parsed configuration has only the names of the pending options, and not their values.
@@ -119,10 +116,7 @@ impl Executor {
             if step.options().contains(&"tags") && before.tags_as_written != tags {
                 return Err(OutcomeCause::Edited.into());
             }
-            let Err(error) = slot
-                .hold_during(setter.restore(vm, &step.qm_options()))
-                .await
-            else {
+            let Err(error) = slot.hold_during(setter.restore(vm, &step.qm_options())).await else {
                 // Each step changes a size or the tags, so the configuration shows whether the command worked.
                 let after = self.config(vm).await?;
                 let is_same = after.configured_options() == before.configured_options()
@@ -144,11 +138,7 @@ impl Executor {
             }
         }
 
-        if failed.is_empty() {
-            Ok(refused)
-        } else {
-            Err(RestoreError::Failed(failed.join("; ")))
-        }
+        if failed.is_empty() { Ok(refused) } else { Err(RestoreError::Failed(failed.join("; "))) }
     }
 
     /// Restores the configured memory of the container `vm`. The memory above that is removed in small steps. The slot is
@@ -194,12 +184,7 @@ impl Executor {
     /// The warning that the container `vm` keeps more than its configured memory.
     async fn memory_stays(&self, vm: VmId, configured: Mib, why: OutcomeCause) -> ReleaseWarning {
         let limit = Group::new(&self.layout, vm).memory_limit().await;
-        ReleaseWarning::LimitKept {
-            vm,
-            has: limit.ok().flatten(),
-            configured,
-            why,
-        }
+        ReleaseWarning::LimitKept { vm, has: limit.ok().flatten(), configured, why }
     }
 
     /// The number of the first vCPU above all that the guest of `vm` has used; `None` if that is unknown, or the VM does not run.
@@ -263,9 +248,7 @@ impl Executor {
         let mut moved = Instant::now();
         while moved.elapsed() < SETTLE {
             let answers = qmp::query_guest_memory(&socket).await.ok();
-            let plugged = answers
-                .and_then(|it| it.memory.ok())
-                .map_or(Mib::ZERO, |it| it.growth());
+            let plugged = answers.and_then(|it| it.memory.ok()).map_or(Mib::ZERO, |it| it.growth());
             if plugged == Mib::ZERO {
                 return;
             }

@@ -86,10 +86,7 @@ async fn dispatch(locks: LockWatch, missed: BTreeSet<VmId>, node: Arc<Node>) {
     let mut tell = |vms: BTreeSet<VmId>, reads_first| {
         while tasks.try_join_next().is_some() {}
         senders.retain(|_, sender| !sender.is_closed());
-        for vm in vms
-            .into_iter()
-            .filter(|vm| node.only.is_none_or(|only| only == *vm))
-        {
+        for vm in vms.into_iter().filter(|vm| node.only.is_none_or(|only| only == *vm)) {
             let sender = senders.entry(vm).or_insert_with(|| {
                 let (sender, releases) = mpsc::channel(1);
                 tasks.spawn(VmGuard::new(Arc::clone(&node), vm, reads_first).run(releases));
@@ -202,11 +199,7 @@ impl VmGuard {
     async fn follow_release(&mut self) -> bool {
         let (node, vm) = (Arc::clone(&self.node), self.vm);
         let socket = node.layout.qmp_socket(vm);
-        let mut place = if self.reads_first {
-            None
-        } else {
-            Place::take(&socket).await
-        };
+        let mut place = if self.reads_first { None } else { Place::take(&socket).await };
         let files = Arc::clone(&node);
         let read = move || pmxcfs::read_vm_config(&files.layout, &files.name, vm);
         let mut read = pin!(pools::SAVES.run_for(vm, read));

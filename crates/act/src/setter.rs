@@ -37,10 +37,7 @@ impl SetError {
     /// The reason of Proxmox VE, if it does not accept the value. A retry would fail in the same way.
     pub fn refusal(&self) -> Option<&str> {
         match self {
-            Self::Command(CommandError {
-                cause: Cause::BadParameter(why),
-                ..
-            }) => Some(why),
+            Self::Command(CommandError { cause: Cause::BadParameter(why), .. }) => Some(why),
             _ => None,
         }
     }
@@ -178,12 +175,8 @@ impl Setter {
             GuestKind::Qemu => SizeOption::Balloon,
             GuestKind::Lxc => SizeOption::Memory,
         };
-        let size = options
-            .iter()
-            .find(|(name, _)| *name == reclaimed_from.name());
-        let size = size
-            .and_then(|(_, value)| reclaimed_from.parse(value))
-            .map(Mib);
+        let size = options.iter().find(|(name, _)| *name == reclaimed_from.name());
+        let size = size.and_then(|(_, value)| reclaimed_from.parse(value)).map(Mib);
         let floor = self.floors.hold(vm);
         let with_digest = self.record_intent(vm, options).await?;
         let command = async {
@@ -244,14 +237,8 @@ impl Setter {
         let (files, node, kind) = (self.files.clone(), self.node.clone(), self.kind);
         let is_wanted = self.records_in_notes.load(Ordering::Relaxed);
         let plan = move || {
-            Rewrite::plan(
-                &files,
-                (&node, kind, vm),
-                &occasion,
-                is_wanted,
-                clock::now(),
-            )
-            .map_err(OutcomeCause::from_error)
+            Rewrite::plan(&files, (&node, kind, vm), &occasion, is_wanted, clock::now())
+                .map_err(OutcomeCause::from_error)
         };
         if blocking(plan.clone()).await?.is_none() {
             return Ok(None);
@@ -369,10 +356,7 @@ impl Setter {
         vm: VmId,
         options: &[(&str, String)],
     ) -> Result<bool, OutcomeCause> {
-        Ok(VmConfig::has_options(
-            &self.configuration(vm).await?,
-            options,
-        ))
+        Ok(VmConfig::has_options(&self.configuration(vm).await?, options))
     }
 
     /// Stores the present configuration as checked, because Proxmox VE has just written it.
@@ -390,10 +374,8 @@ impl Setter {
         options: &[(&'a str, String)],
     ) -> Result<Vec<(&'a str, String)>, SetError> {
         let (files, node) = (self.files.clone(), self.node.clone());
-        let words: Vec<(String, String)> = options
-            .iter()
-            .map(|(option, value)| ((*option).to_owned(), value.clone()))
-            .collect();
+        let words: Vec<(String, String)> =
+            options.iter().map(|(option, value)| ((*option).to_owned(), value.clone())).collect();
         let intended = blocking(move || {
             let _lock = files.lock_shared_data();
             let words = words.iter().map(|(o, value)| (o.as_str(), value.clone()));
@@ -403,8 +385,7 @@ impl Setter {
         });
         let IntentResult { edits, digest } = intended.await.map_err(SetError::NotStarted)?;
         let edits = edits.into_iter();
-        self.edits_found()
-            .extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
+        self.edits_found().extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
         let mut options = options.to_vec();
         if let Some(digest) = digest {
             let occasion = Occasion::BeforeCommand(digest.clone());

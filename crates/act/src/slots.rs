@@ -60,17 +60,12 @@ impl QmSlots {
         match permit {
             Ok(Ok(permit)) => Ok(self.slot(permit)),
             // The semaphore is never closed.
-            Ok(Err(_)) | Err(_) => Err(OutcomeCause::NoSlot {
-                seconds: SLOT_TIMEOUT.as_secs(),
-            }),
+            Ok(Err(_)) | Err(_) => Err(OutcomeCause::NoSlot { seconds: SLOT_TIMEOUT.as_secs() }),
         }
     }
 
     pub(super) fn in_use(&self) -> Slots {
-        let taken = |kind: SlotKind| {
-            kind.count()
-                .saturating_sub(self.of(kind).available_permits())
-        };
+        let taken = |kind: SlotKind| kind.count().saturating_sub(self.of(kind).available_permits());
         Slots {
             all: SlotKind::Ordinary.count() + SlotKind::Urgent.count(),
             taken: taken(SlotKind::Ordinary) + taken(SlotKind::Urgent),
@@ -79,10 +74,7 @@ impl QmSlots {
     }
 
     fn slot(&self, permit: OwnedSemaphorePermit) -> Slot {
-        Slot {
-            permit,
-            waiting: Arc::clone(&self.waiting),
-        }
+        Slot { permit, waiting: Arc::clone(&self.waiting) }
     }
 }
 

@@ -36,12 +36,7 @@ impl<'a> Vcpus<'a> {
         vm: VmId,
     ) -> Result<Self, OutcomeCause> {
         let lock = lock_guest(layout, GuestKind::Qemu, vm, LOCK_TIMEOUT).await?;
-        Ok(Self {
-            layout,
-            setter,
-            vm,
-            lock: Arc::new(lock),
-        })
+        Ok(Self { layout, setter, vm, lock: Arc::new(lock) })
     }
 
     /// Gives the VM `count` vCPUs.
@@ -54,11 +49,7 @@ impl<'a> Vcpus<'a> {
         let (occupied, mut free): (Vec<_>, Vec<_>) =
             (1..).zip(&slots).partition(|(_, slot)| slot.is_occupied());
         free.truncate((count as usize).saturating_sub(occupied.len()));
-        let last = occupied
-            .iter()
-            .chain(&free)
-            .map(|(number, _)| *number)
-            .max();
+        let last = occupied.iter().chain(&free).map(|(number, _)| *number).max();
         if let Err(why) = self.write(last.unwrap_or(1)).await {
             return CommandResult::NothingSet(why);
         }
@@ -75,15 +66,9 @@ impl<'a> Vcpus<'a> {
         let changed = change.await;
         // If this fails, the file stays too high until a later decision.
         if let Err(why) = self.write_present().await {
-            tracing::debug!(
-                "VM {}: its configuration does not have its vCPUs yet: {why}",
-                self.vm
-            );
+            tracing::debug!("VM {}: its configuration does not have its vCPUs yet: {why}", self.vm);
         }
-        changed.map_or_else(
-            |why| CommandResult::Failed(why.into()),
-            |()| CommandResult::Returned,
-        )
+        changed.map_or_else(|why| CommandResult::Failed(why.into()), |()| CommandResult::Returned)
     }
 
     /// Writes the number of the highest occupied slot to the file.
@@ -105,9 +90,7 @@ impl<'a> Vcpus<'a> {
     }
 
     async fn write(&self, count: u32) -> Result<(), OutcomeCause> {
-        self.setter
-            .write_vcpus(self.vm, count, Arc::clone(&self.lock))
-            .await
+        self.setter.write_vcpus(self.vm, count, Arc::clone(&self.lock)).await
     }
 }
 
@@ -119,10 +102,7 @@ async fn unplug(socket: &Path, slot: &VcpuSlot, number: u32) -> Result<(), Strin
         sleep(LOOK_EVERY).await;
         // The monitor can be busy for a moment.
         let slots = query_vcpu_slots(socket).await.unwrap_or_default();
-        if slots
-            .get(number as usize - 1)
-            .is_some_and(|slot| !slot.is_occupied())
-        {
+        if slots.get(number as usize - 1).is_some_and(|slot| !slot.is_occupied()) {
             return Ok(());
         }
     }

@@ -42,10 +42,9 @@ impl Allowances {
         // Each change of the map is one step, so a panic leaves it valid.
         let mut all = lock(&self.commands);
         all.retain(|_, counted| counted.since.elapsed() < PERIOD);
-        let counted = all.entry((user.to_owned(), vm)).or_insert(CommandCount {
-            since: Instant::now(),
-            commands: 0,
-        });
+        let counted = all
+            .entry((user.to_owned(), vm))
+            .or_insert(CommandCount { since: Instant::now(), commands: 0 });
         if counted.commands == COMMANDS {
             let rest = PERIOD.saturating_sub(counted.since.elapsed());
             let wait = rest.as_secs_f64().ceil();
@@ -94,11 +93,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_storm_of_commands_stops_only_its_user_on_its_guest_for_a_while() {
         let allowances = Allowances::default();
-        let sends = |name, vm: u32| {
-            allowances
-                .count_command(&actor(name), vm.try_into().ok())
-                .is_ok()
-        };
+        let sends =
+            |name, vm: u32| allowances.count_command(&actor(name), vm.try_into().ok()).is_ok();
         let accepted = |name| (0..500).filter(|_| sends(name, 101)).count();
         assert_eq!(accepted("alice@pve"), 120);
         assert_eq!(accepted("alice@pve!ci"), 0);

@@ -88,12 +88,7 @@ impl Call {
 
     /// Checks the deadline of `command` and the permission for it, and has it executed here or `there`.
     async fn command(&self, route: &Route, command: Command, there: Option<NodeName>) -> ApiResult {
-        let Self {
-            shared,
-            caller,
-            head,
-            ..
-        } = self;
+        let Self { shared, caller, head, .. } = self;
         check_deadline(&head.headers, clock::now())?;
         let actor = self.authorize(route.spec.needs, &command).await?;
         if let Some(there) = there {
@@ -105,13 +100,8 @@ impl Call {
         let key = head.headers.get("idempotency-key");
         let key = key.filter(|_| matches!(command, Command::Hint { .. }));
         let key = key.map(|key| request_key(&actor, key.as_bytes(), &self.body));
-        let rights = caller
-            .rights_for(&shared.sources.access, route.spec.daemon_checks)
-            .await?;
-        if let Command::Release {
-            undo_prepare: true, ..
-        } = command
-        {
+        let rights = caller.rights_for(&shared.sources.access, route.spec.daemon_checks).await?;
+        if let Command::Release { undo_prepare: true, .. } = command {
             return self.release_and_undo(command, actor, rights).await;
         }
         match shared.submit_command(command, actor, rights, key).await {
@@ -129,10 +119,7 @@ impl Call {
         by: Actor,
         rights: CallerRights,
     ) -> ApiResult {
-        let run = |command| {
-            self.shared
-                .run_command(command, by.clone(), rights.clone(), None)
-        };
+        let run = |command| self.shared.run_command(command, by.clone(), rights.clone(), None);
         let mut result = run(command).await?;
         if let CommandResult::Released(released) = &mut result
             && released.kind == GuestKind::Qemu
@@ -161,9 +148,7 @@ impl Call {
         command: &Command,
     ) -> Result<Actor, ApiProblem> {
         let Sources { node, access, .. } = &*self.shared.sources;
-        self.caller
-            .authorize_command(access, &needs.right_to(node, command))
-            .await
+        self.caller.authorize_command(access, &needs.right_to(node, command)).await
     }
 
     /// Adds the names of the profiles to `problem` if the caller may read the configuration. The daemon's own message lacks
@@ -220,18 +205,13 @@ impl Call {
 
     /// Whether the caller may see the node: its events, and the past of guests that are gone.
     pub(crate) async fn audits_node(&self) -> Result<bool, ApiProblem> {
-        self.has(&Right::on_node(&self.shared.sources.node, &["Sys.Audit"]))
-            .await
+        self.has(&Right::on_node(&self.shared.sources.node, &["Sys.Audit"])).await
     }
 
     /// The only guest with the number `vm` whose past the caller may see; `None` means all of them. Proxmox VE grants
     /// permissions by number, and gives the number of a deleted guest to the next one.
     pub(crate) async fn only_guest(&self, vm: VmId) -> Result<Option<Guest>, ApiProblem> {
-        if self.audits_node().await? {
-            Ok(None)
-        } else {
-            self.shared.present_guest(vm).map(Some)
-        }
+        if self.audits_node().await? { Ok(None) } else { self.shared.present_guest(vm).map(Some) }
     }
 
     /// The existing guests that the caller may see; `None` means all.
@@ -267,11 +247,7 @@ impl Call {
         };
         // A privilege on /vms does not suffice, because the role NoAccess on a guest or on its pool takes it away.
         let sees_all = self.has(&Right::on_all_vms(&["VM.Audit"])).await?
-            && self
-                .shared
-                .all_guests()
-                .await
-                .is_some_and(|all| all.is_subset(&visible));
+            && self.shared.all_guests().await.is_some_and(|all| all.is_subset(&visible));
         Ok(Viewer {
             only_guests: (!sees_all).then_some(visible),
             node: self.audits_node().await?,
@@ -311,18 +287,8 @@ impl Call {
     /// The output of a command of the program, which omits what the caller may not see.
     pub(crate) async fn printed(&self, command: &[&str]) -> ApiResult {
         let viewer = format!("--viewer={}", json!(self.viewer().await?));
-        let arguments = command
-            .iter()
-            .copied()
-            .map(str::to_owned)
-            .chain([viewer])
-            .collect();
-        data(
-            &self
-                .shared
-                .report::<Value>(arguments, String::new())
-                .await?,
-        )
+        let arguments = command.iter().copied().map(str::to_owned).chain([viewer]).collect();
+        data(&self.shared.report::<Value>(arguments, String::new()).await?)
     }
 }
 

@@ -34,9 +34,7 @@ pub enum CallerRights {
 
 impl CallerRights {
     /// No right beyond those on the guest.
-    pub(crate) const LEAST: Self = Self::User {
-        sees: BTreeSet::new(),
-    };
+    pub(crate) const LEAST: Self = Self::User { sees: BTreeSet::new() };
 }
 
 impl Caller {
@@ -54,12 +52,7 @@ impl Caller {
         // The last address is the one that the proxy itself has seen.
         let forwarded = forwarded.map(|all| String::from_utf8_lossy(all.as_bytes()));
         let from = forwarded.as_ref().and_then(|all| all.rsplit(',').next());
-        let from = from
-            .unwrap_or("127.0.0.1")
-            .trim()
-            .chars()
-            .take(45)
-            .collect();
+        let from = from.unwrap_or("127.0.0.1").trim().chars().take(45).collect();
         let Some(credential) = Credential::read(headers)? else {
             return Ok(Self::Nobody);
         };
@@ -138,9 +131,7 @@ impl Caller {
         match access.require_right(credential, from, &right, true).await {
             Ok(()) => Ok(CallerRights::Admin),
             Err(AccessError::Missing { .. }) if checks == DaemonChecks::Tags => {
-                Ok(CallerRights::User {
-                    sees: access.visible(credential, from).await?,
-                })
+                Ok(CallerRights::User { sees: access.visible(credential, from).await? })
             }
             Err(AccessError::Missing { .. }) => Ok(CallerRights::LEAST),
             Err(unknown) => Err(unknown.into()),

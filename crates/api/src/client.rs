@@ -88,11 +88,8 @@ impl Client {
 
     /// Returns the text of a route whose response is not JSON.
     pub async fn text(&self, path: &str) -> Result<String, ClientError> {
-        let answered = timeout(
-            COMMAND_TIMEOUT,
-            self.call(Method::GET, path, &serde_json::Value::Null),
-        )
-        .await;
+        let answered =
+            timeout(COMMAND_TIMEOUT, self.call(Method::GET, path, &serde_json::Value::Null)).await;
         let (status, body) = answered.map_err(|_| ClientError::Silent(COMMAND_TIMEOUT))??;
         match serde_json::from_slice::<ApiProblem>(&body) {
             Ok(problem) if !status.is_success() => Err(ClientError::Refused(problem)),
@@ -107,9 +104,7 @@ impl Client {
         path: &str,
         fields: &serde_json::Value,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let stream = UnixStream::connect(&self.socket)
-            .await
-            .map_err(|e| self.connect_error(&e))?;
+        let stream = UnixStream::connect(&self.socket).await.map_err(|e| self.connect_error(&e))?;
         let request = Request::builder()
             .method(method)
             .uri(format!("/api/v1/{path}"))
@@ -144,9 +139,6 @@ impl Client {
     }
 
     fn response_error(&self, why: String) -> ClientError {
-        ClientError::Broken {
-            socket: self.socket.clone(),
-            why,
-        }
+        ClientError::Broken { socket: self.socket.clone(), why }
     }
 }

@@ -144,10 +144,7 @@ impl ServerContext {
         key: Option<RequestKey>,
     ) -> ApiResult {
         let is_dry_run = command.is_dry_run();
-        answered(
-            &self.run_command(command, by, rights, key).await?,
-            is_dry_run,
-        )
+        answered(&self.run_command(command, by, rights, key).await?, is_dry_run)
     }
 
     /// As [`Self::submit_command`], but returns the result itself.
@@ -162,14 +159,7 @@ impl ServerContext {
         self.allowances.count_command(&by, command.vm())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (reply, outcome) = oneshot::channel();
-        let request = Request {
-            id,
-            command,
-            by,
-            rights,
-            key,
-            reply,
-        };
+        let request = Request { id, command, by, rights, key, reply };
         self.commands.try_send(request).map_err(|_| {
             unavailable("the agent is stopping or not responding, and accepts no commands")
         })?;
@@ -178,15 +168,10 @@ impl ServerContext {
         self.ended_commands.fetch_add(1, Ordering::Relaxed);
         match outcome {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(unavailable(
-                "the agent stopped before the command had ended",
-            )),
+            Ok(Err(_)) => Err(unavailable("the agent stopped before the command had ended")),
             Err(_) => Ok(CommandResult::Waiting(Waiting {
                 id,
-                why: format!(
-                    "the command has not ended within {} s",
-                    OUTCOME_WITHIN.as_secs()
-                ),
+                why: format!("the command has not ended within {} s", OUTCOME_WITHIN.as_secs()),
                 next_try: None,
                 lacks: None,
                 growth: None,
@@ -262,10 +247,7 @@ impl ServerContext {
         let _turn = turn.map_err(|_| unavailable("other reports are being made, try again"))?;
         let output = (self.sources.report)(arguments, input).await?;
         serde_json::from_value(output).map_err(|e| {
-            ApiProblem::new(
-                ProblemCode::Failed,
-                format!("the report cannot be read: {e}"),
-            )
+            ApiProblem::new(ProblemCode::Failed, format!("the report cannot be read: {e}"))
         })
     }
 }

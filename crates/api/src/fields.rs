@@ -48,18 +48,13 @@ pub(crate) fn from_map<T: DeserializeOwned + JsonSchema>(
     }
     fields.retain(|_, value| !value.is_null());
     let required = schema["required"].as_array().into_iter().flatten();
-    if let Some(name) = required
-        .filter_map(Value::as_str)
-        .find(|name| !fields.contains_key(*name))
+    if let Some(name) = required.filter_map(Value::as_str).find(|name| !fields.contains_key(*name))
     {
         return Err(ApiProblem::field(name, "missing".to_owned()));
     }
     serde_path_to_error::deserialize(fields).map_err(|e| {
         let field = e.path().iter().next().map(ToString::to_string);
-        ApiProblem::field(
-            &field.unwrap_or_default(),
-            sanitize(&e.inner().to_string(), 120),
-        )
+        ApiProblem::field(&field.unwrap_or_default(), sanitize(&e.inner().to_string(), 120))
     })
 }
 
@@ -74,18 +69,14 @@ pub(crate) fn number<'de, D: Deserializer<'de>>(text: D) -> Result<Option<u64>, 
 }
 
 pub(crate) fn parse_vm(id: &str) -> Result<VmId, ApiProblem> {
-    id.parse()
-        .map_err(|e| ApiProblem::field("vmid", format!("{e}")))
+    id.parse().map_err(|e| ApiProblem::field("vmid", format!("{e}")))
 }
 
 /// The schema of the fields `T`, without references.
 pub(crate) fn schema<T: JsonSchema>() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|of| of.inline_subschemas = true);
     let mut schema = T::json_schema(&mut settings.into_generator());
-    schema
-        .ensure_object()
-        .entry("additionalProperties")
-        .or_insert(false.into());
+    schema.ensure_object().entry("additionalProperties").or_insert(false.into());
     schema.to_value()
 }
 
@@ -113,10 +104,7 @@ mod tests {
     fn an_unknown_field_is_refused_with_the_nearest_name() {
         let problem = from_body::<Example>(br#"{"resorce": "cpu"}"#).unwrap_err();
         assert_eq!(problem.code, ProblemCode::BadRequest);
-        assert_eq!(
-            problem.errors["resorce"],
-            "unknown; the nearest known field is \"resource\""
-        );
+        assert_eq!(problem.errors["resorce"], "unknown; the nearest known field is \"resource\"");
         let problem = from_body::<NoFields>(br#"{"now": null}"#).unwrap_err();
         assert!(problem.message.contains("has no fields"), "{problem}");
     }
@@ -128,11 +116,7 @@ mod tests {
         assert_eq!(read(r#"{"dry_run": null}"#), Ok(Example::default()));
         assert!(read(" {\"dry_run\": true}\n").unwrap().dry_run);
         for body in ["[]", "{", "{\"dry_run\": 1}", "{\"dry_run\": \"yes\"}"] {
-            assert_eq!(
-                read(body).unwrap_err().code,
-                ProblemCode::BadRequest,
-                "{body}"
-            );
+            assert_eq!(read(body).unwrap_err().code, ProblemCode::BadRequest, "{body}");
         }
         let second = read(r#"{"dry_run": true, "resource": 1}"#).unwrap_err();
         assert_eq!(Vec::from_iter(second.errors.keys()), ["resource"]);

@@ -85,9 +85,7 @@ impl Peers for () {
     }
 
     fn guests(&self) -> Pending<BTreeSet<VmId>> {
-        Box::pin(std::future::ready(Err(
-            "there is no list of guests".to_owned()
-        )))
+        Box::pin(std::future::ready(Err("there is no list of guests".to_owned())))
     }
 
     fn send_request(&self, node: NodeName, _: PeerRequest) -> Pending<(StatusCode, Bytes)> {
@@ -162,12 +160,7 @@ impl PeerRequest {
             }
         }
         passed.insert(HOP, HeaderValue::from_static(WHOLE));
-        Self {
-            method,
-            path,
-            headers: passed,
-            body,
-        }
+        Self { method, path, headers: passed, body }
     }
 }
 
@@ -205,11 +198,7 @@ pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiRe
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
     let is_slow = route.is_command() || route.spec.elsewhere == Elsewhere::ForwardSlow;
-    let within = if is_slow {
-        COMMAND_TIMEOUT
-    } else {
-        READ_WITHIN
-    };
+    let within = if is_slow { COMMAND_TIMEOUT } else { READ_WITHIN };
     let (status, body) = ask_peer(call, node, request, within).await?;
     let is_csv = status.is_success() && head.uri.path().ends_with(CSV_PATHS);
     Ok(if is_csv {
@@ -277,11 +266,7 @@ pub(crate) async fn ask_all<T: Send + 'static>(
             };
             let answer = timeout(within, answer).await;
             let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
-            answer.map_err(|why| Missing {
-                node,
-                why,
-                no_agent: false,
-            })
+            answer.map_err(|why| Missing { node, why, no_agent: false })
         });
     }
 
@@ -320,14 +305,7 @@ pub(crate) async fn ask_for_parts<T: Send + 'static>(
     // If the names of the other nodes are unknown, the response has only the part of this node.
     asked.unwrap_or_else(|problem| {
         let (node, why) = (call.shared.sources.node.clone(), problem.message);
-        (
-            Vec::new(),
-            vec![Missing {
-                node,
-                why,
-                no_agent: false,
-            }],
-        )
+        (Vec::new(), vec![Missing { node, why, no_agent: false }])
     })
 }
 

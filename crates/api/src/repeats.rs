@@ -8,10 +8,7 @@ use vm_autoscale_model::{Actor, RequestKey};
 /// Identifies the request of `by` with the idempotency key or the signature `key`, and the body `content`.
 pub(super) fn request_key(by: &Actor, key: &[u8], content: &[u8]) -> RequestKey {
     let by = by.to_string();
-    RequestKey {
-        key: digest(&[by.as_bytes(), b"\0", key]),
-        content: digest(&[content]),
-    }
+    RequestKey { key: digest(&[by.as_bytes(), b"\0", key]), content: digest(&[content]) }
 }
 
 /// The first half of the SHA-256 digest of `parts`.
@@ -21,10 +18,7 @@ fn digest(parts: &[&[u8]]) -> String {
         sha.update(part);
     }
     let bytes = sha.finalize();
-    bytes[..16]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    bytes[..16].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

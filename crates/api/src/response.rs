@@ -119,9 +119,7 @@ impl IntoResponse for ApiResponse {
 impl IntoResponse for ApiProblem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.code.status());
-        let wait = self
-            .retry_after
-            .or((self.code == ProblemCode::TooMany).then_some(RETRY));
+        let wait = self.retry_after.or((self.code == ProblemCode::TooMany).then_some(RETRY));
         let wait = wait.map(|seconds| [(RETRY_AFTER, seconds)]);
         match (status, serde_json::to_string(&self)) {
             (Ok(status), Ok(text)) => {

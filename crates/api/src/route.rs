@@ -204,12 +204,7 @@ impl Spec {
         F: Future<Output = ApiResult> + Send + 'static,
     {
         let handler = Handler::Respond(Box::new(move |call| Box::pin(handler(call))));
-        Route {
-            spec: self,
-            input,
-            output,
-            handler,
-        }
+        Route { spec: self, input, output, handler }
     }
 
     /// The route that sends a command to the daemon. `read` makes the command from the fields of the body.
@@ -222,12 +217,7 @@ impl Spec {
         I: DeserializeOwned + JsonSchema + 'static,
     {
         let handler = Handler::Command(Box::new(move |call| read(call, call.fields()?)));
-        Route {
-            spec: self,
-            input: Input::Body(fields::schema::<I>),
-            output,
-            handler,
-        }
+        Route { spec: self, input: Input::Body(fields::schema::<I>), output, handler }
     }
 }
 
@@ -267,16 +257,10 @@ impl Needs {
     /// The permission for `command`. No command is open to all.
     pub(crate) fn right_to(self, node: &NodeName, command: &Command) -> Right {
         let only = match command {
-            Command::Manage {
-                vmid,
-                prepare: true,
-                ..
+            Command::Manage { vmid, prepare: true, .. }
+            | Command::Release { vmid, undo_prepare: true, .. } => {
+                return Right::on_vm(*vmid, MANAGE_AND_PREPARE);
             }
-            | Command::Release {
-                vmid,
-                undo_prepare: true,
-                ..
-            } => return Right::on_vm(*vmid, MANAGE_AND_PREPARE),
             Command::Apply { resource, .. }
             | Command::UndoRightsize { resource, .. }
             | Command::Withdraw { resource, .. }
@@ -290,8 +274,7 @@ impl Needs {
             Command::Hint { at_least, .. } if at_least.len() == 1 => Some(at_least[0].resource()),
             _ => None,
         };
-        self.right(node, command.vm(), only)
-            .unwrap_or_else(Right::root_only)
+        self.right(node, command.vm(), only).unwrap_or_else(Right::root_only)
     }
 }
 
@@ -304,12 +287,7 @@ mod tests {
     fn a_new_size_and_a_preparation_need_the_privileges_of_their_options() {
         let (node, vmid) = ("pve1".parse().unwrap(), "101".parse().unwrap());
         let rightsize = |cpu, memory| {
-            let command = Command::Rightsize {
-                vmid,
-                cpu,
-                memory,
-                dry_run: true,
-            };
+            let command = Command::Rightsize { vmid, cpu, memory, dry_run: true };
             Needs::Resize.right_to(&node, &command).privileges
         };
         assert_eq!(rightsize(Some(2), None), [CPU]);

@@ -71,9 +71,7 @@ fn endpoint(kind: GuestKind, methods: Methods) -> MethodRouter<Arc<ServerContext
               Extension(peer): Extension<SocketPeer>,
               parameters: Result<RawPathParams, RawPathParamsRejection>,
               request: Request| async move {
-            let found = methods
-                .iter()
-                .find(|route| request.method() == route.spec.method);
+            let found = methods.iter().find(|route| request.method() == route.spec.method);
             let Some(route) = found else {
                 return Ok(wrong_method(request.method(), request.uri(), &methods));
             };
@@ -102,10 +100,7 @@ async fn not_found(uri: Uri) -> ApiProblem {
 
 /// The response to a `method` that is not one of the `methods` of the path.
 fn wrong_method(method: &Method, uri: &Uri, methods: &Methods) -> Response {
-    let allowed: Vec<&str> = methods
-        .iter()
-        .map(|route| route.spec.method.as_str())
-        .collect();
+    let allowed: Vec<&str> = methods.iter().map(|route| route.spec.method.as_str()).collect();
     let message = format!(
         "{} has {}, not {}",
         sanitize(uri.path(), PATH_SHOWN),

@@ -53,9 +53,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
 
 /// The method and the path below /api/v1 of all routes.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
-    ROUTES
-        .iter()
-        .map(|route| (route.spec.method.as_str(), route.spec.path))
+    ROUTES.iter().map(|route| (route.spec.method.as_str(), route.spec.path))
 }
 
 #[cfg(test)]

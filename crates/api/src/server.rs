@@ -185,10 +185,7 @@ async fn serve(stream: UnixStream, router: Router) {
         async move {
             let response = response.await?;
             let kind = response.headers().get(CONTENT_TYPE);
-            streams.store(
-                kind.is_some_and(|kind| kind == EVENT_STREAM),
-                Ordering::Relaxed,
-            );
+            streams.store(kind.is_some_and(|kind| kind == EVENT_STREAM), Ordering::Relaxed);
             Ok::<_, Infallible>(response)
         }
     });

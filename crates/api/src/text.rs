@@ -43,10 +43,7 @@ impl Printout {
 
     fn of_preparation(prepared: &Prepared) -> Self {
         // The page has no field for the flags that a preview would offer.
-        let flags = prepared::Flags {
-            yes: true,
-            terraform: false,
-        };
+        let flags = prepared::Flags { yes: true, terraform: false };
         Self {
             text: prepared::text(flags, prepared),
             has_warning: prepared::has_fault(prepared),
@@ -70,10 +67,7 @@ impl Printout {
         Self {
             text: managed::text(managed),
             has_warning: ranges.any(is_hindered)
-                || managed
-                    .preparation
-                    .as_ref()
-                    .is_some_and(prepared::has_fault),
+                || managed.preparation.as_ref().is_some_and(prepared::has_fault),
             has_changes: true,
         }
     }

@@ -14,18 +14,12 @@ pub(crate) fn restrict_state(state: &mut State, viewer: &Viewer) {
             range.name_only(vm.vmid, |other| viewer.sees_guest(other));
         }
     }
-    state
-        .releases
-        .retain(|release| viewer.sees_guest(release.vmid));
+    state.releases.retain(|release| viewer.sees_guest(release.vmid));
     state.power_cycles.retain(|vm| viewer.sees_guest(*vm));
     state.starved_unmanaged.retain(|vm| viewer.sees_guest(*vm));
     state.released.retain(|vm| viewer.sees_guest(*vm));
-    state
-        .reduced_copies
-        .retain(|copy| viewer.sees_guest(copy.vmid));
-    state
-        .problems
-        .retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
+    state.reduced_copies.retain(|copy| viewer.sees_guest(copy.vmid));
+    state.problems.retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
     for problem in state.problems.iter_mut().filter(|of| of.vm.is_none()) {
         viewer.hide(&subject_of(&problem.what.clone().into()), &mut problem.why);
     }
@@ -53,10 +47,7 @@ pub(crate) fn restrict_event(event: &mut Event, viewer: &Viewer) -> bool {
     match &mut event.kind {
         EventKind::ConfigRejected { why: text }
         | EventKind::ConfigLoaded { what: text }
-        | EventKind::HostLimit {
-            resource: _,
-            why: text,
-        } => viewer.hide(&Subject::Unknown, text),
+        | EventKind::HostLimit { resource: _, why: text } => viewer.hide(&Subject::Unknown, text),
         EventKind::Degraded { what, why } => viewer.hide(&subject_of(what), why),
         EventKind::Command(record) => {
             let about = match &record.order {
@@ -70,16 +61,9 @@ pub(crate) fn restrict_event(event: &mut Event, viewer: &Viewer) -> bool {
                 viewer.hide(&Subject::Unknown, line);
             }
         }
-        EventKind::Started {
-            version: _,
-            managed: _,
-        }
+        EventKind::Started { version: _, managed: _ }
         | EventKind::Stopped { why: _ }
-        | EventKind::Recovered {
-            what: _,
-            after: _,
-            why: _,
-        } => {}
+        | EventKind::Recovered { what: _, after: _, why: _ } => {}
         // These describe guests, and the event does not say which.
         EventKind::Weekly(_)
         | EventKind::Changed(_)
@@ -113,16 +97,10 @@ mod tests {
 
     #[test]
     fn an_event_of_the_node_names_no_hidden_guest() {
-        let auditor = Viewer {
-            only_guests: Some([].into()),
-            ..Viewer::ROOT
-        };
+        let auditor = Viewer { only_guests: Some([].into()), ..Viewer::ROOT };
         let text = || "VM 7771 (payroll) would fit on pve3".to_owned();
         for kind in [
-            EventKind::HostLimit {
-                resource: Resource::Memory,
-                why: text(),
-            },
+            EventKind::HostLimit { resource: Resource::Memory, why: text() },
             EventKind::ConfigLoaded { what: text() },
             EventKind::Released { what: text() },
         ] {
@@ -135,10 +113,7 @@ mod tests {
                 };
                 restrict_event(&mut event, viewer) && format!("{event:?}").contains("7771")
             };
-            assert!(
-                names_guest(&Viewer::ROOT) && !names_guest(&auditor),
-                "{kind:?}"
-            );
+            assert!(names_guest(&Viewer::ROOT) && !names_guest(&auditor), "{kind:?}");
         }
     }
 
@@ -146,20 +121,13 @@ mod tests {
     fn the_failures_of_the_agent_do_not_name_hidden_vms() {
         let mut state: State =
             serde_json::from_str(include_str!("../../../tests/data/fuzz/state/state")).unwrap();
-        let failure = |why: &str| Failures {
-            count: 1,
-            last: state.at,
-            why: why.to_owned(),
-        };
+        let failure = |why: &str| Failures { count: 1, last: state.at, why: why.to_owned() };
         let failures = [
             (Boundary::Monitors, failure("payroll: no answer in time")),
             (Boundary::Pvedaemon, failure("the status is 500")),
         ];
         state.agent.figures.failures = failures.into();
-        let viewer = Viewer {
-            only_guests: Some([].into()),
-            ..Viewer::ROOT
-        };
+        let viewer = Viewer { only_guests: Some([].into()), ..Viewer::ROOT };
         restrict_state(&mut state, &viewer);
         let whys = Vec::from_iter(state.agent.figures.failures.values().map(|of| &of.why));
         assert_eq!(whys, [Viewer::HIDDEN, "the status is 500"]);

@@ -25,11 +25,7 @@ impl Grid {
             Resource::Cpu => (1.0, 1.0),
             Resource::Memory => (1024.0, 512.0),
         };
-        Self {
-            min,
-            max: max.max(min),
-            grain,
-        }
+        Self { min, max: max.max(min), grain }
     }
 
     /// The smallest size that is at least `amount`, or else the largest size.
@@ -63,9 +59,7 @@ impl Grid {
     /// All sizes, rising.
     pub fn sizes(&self) -> Vec<f64> {
         let count = ((self.top() - self.min) / self.grain).round() as usize;
-        (0..=count)
-            .map(|step| self.min + step as f64 * self.grain)
-            .collect()
+        (0..=count).map(|step| self.min + step as f64 * self.grain).collect()
     }
 }
 
@@ -118,10 +112,7 @@ impl Bill {
     /// Compares `allocations` with `demand`.
     pub fn new(resource: Resource, demand: &Demand, allocations: &[(i64, f64)]) -> Self {
         let unit = unit(resource);
-        let mut bill = Self {
-            changes: allocations.len().saturating_sub(1),
-            ..Self::default()
-        };
+        let mut bill = Self { changes: allocations.len().saturating_sub(1), ..Self::default() };
 
         // Split each piece of demand where the allocation changes, so that both are constant from `from` to `to`.
         let mut at = 0;
@@ -137,9 +128,8 @@ impl Bill {
                 let Some((_, allocation)) = allocations.get(at) else {
                     return bill;
                 };
-                let to = allocations
-                    .get(at + 1)
-                    .map_or(piece.end, |(start, _)| piece.end.min(*start));
+                let to =
+                    allocations.get(at + 1).map_or(piece.end, |(start, _)| piece.end.min(*start));
 
                 // A new shortage counts as a reversal if a recent, larger allocation would have covered it.
                 let short = piece.value > *allocation + 1e-9;
@@ -191,10 +181,7 @@ mod tests {
     use super::*;
 
     fn hours(values: &[f64]) -> Demand {
-        let points: Vec<_> = (0..)
-            .step_by(3_600_000)
-            .zip(values.iter().copied())
-            .collect();
+        let points: Vec<_> = (0..).step_by(3_600_000).zip(values.iter().copied()).collect();
         Demand::new(&points, Duration::from_secs(3600)).unwrap()
     }
 
@@ -224,24 +211,10 @@ mod tests {
         let allocations = [(0, 4.0), (60_000, 2.0)];
         let reversed =
             |values: &[f64]| Bill::new(Resource::Cpu, &minutes(values), &allocations).reversed;
-        assert_eq!(
-            reversed(&[1.0, 1.0, 3.0]),
-            1,
-            "four cores would have been enough"
-        );
-        assert_eq!(
-            reversed(&[1.0, 1.0, 5.0]),
-            0,
-            "four cores would not have been enough"
-        );
-        let late: Vec<f64> = (0..14)
-            .map(|minute| if minute < 12 { 1.0 } else { 3.0 })
-            .collect();
-        assert_eq!(
-            reversed(&late),
-            0,
-            "eleven minutes later it is a new shortage"
-        );
+        assert_eq!(reversed(&[1.0, 1.0, 3.0]), 1, "four cores would have been enough");
+        assert_eq!(reversed(&[1.0, 1.0, 5.0]), 0, "four cores would not have been enough");
+        let late: Vec<f64> = (0..14).map(|minute| if minute < 12 { 1.0 } else { 3.0 }).collect();
+        assert_eq!(reversed(&late), 0, "eleven minutes later it is a new shortage");
     }
 
     #[test]

@@ -5,23 +5,14 @@ use super::trace::Demand;
 
 /// The largest need in each of `count` equal parts of the time; `None` for a part without data.
 pub(crate) fn peak_needs(demand: &Demand, count: usize) -> Vec<Option<f64>> {
-    let pieces = demand
-        .pieces()
-        .map(|piece| (piece.start, piece.end, piece.value));
+    let pieces = demand.pieces().map(|piece| (piece.start, piece.end, piece.value));
     peaks(pieces, demand.end(), count)
 }
 
 /// The largest allocation in each of `count` equal parts of the time until `end`.
 pub(crate) fn size_points(allocations: &SizeHistory, end: i64, count: usize) -> Vec<Option<f64>> {
-    let ends = allocations
-        .iter()
-        .skip(1)
-        .map(|(start, _)| *start)
-        .chain([end]);
-    let pieces = allocations
-        .iter()
-        .zip(ends)
-        .map(|((start, value), end)| (*start, end, *value));
+    let ends = allocations.iter().skip(1).map(|(start, _)| *start).chain([end]);
+    let pieces = allocations.iter().zip(ends).map(|((start, value), end)| (*start, end, *value));
     peaks(pieces, end, count)
 }
 
@@ -53,9 +44,8 @@ mod tests {
 
     #[test]
     fn a_short_burst_is_not_lost_in_a_coarse_chart() {
-        let points: Vec<(i64, f64)> = (0..100)
-            .map(|n| (n * 1000, if n == 42 { 9.0 } else { 1.0 }))
-            .collect();
+        let points: Vec<(i64, f64)> =
+            (0..100).map(|n| (n * 1000, if n == 42 { 9.0 } else { 1.0 })).collect();
         let demand = Demand::new(&points, Duration::from_secs(1)).unwrap();
         let expected = [1.0, 1.0, 9.0, 1.0, 1.0].map(Some);
         assert_eq!(peak_needs(&demand, 5), expected[..5].to_vec());
@@ -73,9 +63,6 @@ mod tests {
     #[test]
     fn an_allocation_holds_until_the_next_change() {
         let allocations = vec![(0, 4.0), (50, 2.0)];
-        assert_eq!(
-            size_points(&allocations, 100, 4),
-            [4.0, 4.0, 2.0, 2.0].map(Some)
-        );
+        assert_eq!(size_points(&allocations, 100, 4), [4.0, 4.0, 2.0, 2.0].map(Some));
     }
 }

@@ -56,12 +56,7 @@ impl History {
         guest: &RealGuest<'_>,
         sufficient: [Option<f64>; 2],
     ) -> Self {
-        Self {
-            trace,
-            setup: guest.setup(),
-            prepared: Some(guest.prepared_setup()),
-            sufficient,
-        }
+        Self { trace, setup: guest.setup(), prepared: Some(guest.prepared_setup()), sufficient }
     }
 
     /// Whether the guest has a budget, which the simulation ignores.
@@ -116,20 +111,13 @@ impl History {
             None => (today.clone(), None),
         };
         let (agent, failed) = run(setup);
-        let shrinking = if setup
-            .own
-            .shrinks_always(resource, &setup.configured, &settings.ledger)
-        {
+        let shrinking = if setup.own.shrinks_always(resource, &setup.configured, &settings.ledger) {
             agent.clone()
         } else {
             run(&setup.shrinking()).0
         };
         let reach = |of: &Setup| (of.method(resource), Grid::within_limits(resource, &of.own));
-        let prepared = match self
-            .prepared
-            .as_ref()
-            .filter(|then| reach(then) != reach(setup))
-        {
+        let prepared = match self.prepared.as_ref().filter(|then| reach(then) != reach(setup)) {
             Some(prepared) => run(&prepared.shrinking()).0,
             None => shrinking.clone(),
         };
@@ -146,27 +134,15 @@ impl History {
             (SizingMethod::Agent, &agent),
             (SizingMethod::Shrinking, &shrinking),
             (SizingMethod::Prepared, &prepared),
-            (
-                SizingMethod::Predecessor,
-                predecessor.as_ref().unwrap_or(&today),
-            ),
+            (SizingMethod::Predecessor, predecessor.as_ref().unwrap_or(&today)),
             (SizingMethod::FixedAtPeak, &fixed(grid.fit(demand.peak()))),
             (SizingMethod::FixedAtMax, &fixed(grid.top())),
         ];
         let bills = (ways.into_iter())
-            .chain(
-                sufficient
-                    .as_ref()
-                    .map(|sizes| (SizingMethod::Sufficient, sizes)),
-            )
+            .chain(sufficient.as_ref().map(|sizes| (SizingMethod::Sufficient, sizes)))
             .map(|(way, sizes)| (way, Bill::new(resource, demand, sizes)))
             .collect();
-        Simulated {
-            comparison: Comparison { resource, bills },
-            agent,
-            shrinking,
-            failed,
-        }
+        Simulated { comparison: Comparison { resource, bills }, agent, shrinking, failed }
     }
 
     fn replay<'a>(
@@ -187,13 +163,7 @@ impl History {
     /// The guest at the start: with today's size, within the limits at that time. A file does not tell the size that a
     /// shrinking VM had, so that VM starts with its first need.
     fn origin(&self, setup: &Setup, replay: &Replay<'_>, demand: &Demand) -> Origin {
-        let Replay {
-            resource,
-            settings,
-            own,
-            begin,
-            ..
-        } = *replay;
+        let Replay { resource, settings, own, begin, .. } = *replay;
         if self.prepared.is_none()
             && own.shrinks_always(resource, &setup.configured, &settings.ledger)
         {
@@ -204,11 +174,7 @@ impl History {
         let allowed = match resource {
             // The built-in minimum does not raise a CPU limit.
             Resource::Cpu => {
-                active
-                    .settings
-                    .cpu
-                    .min
-                    .map_or(0.0, |_| limits.cpu_min.as_f64())
+                active.settings.cpu.min.map_or(0.0, |_| limits.cpu_min.as_f64())
                     ..=limits.cpu_max.as_f64()
             }
             Resource::Memory => limits.memory_min.as_f64()..=limits.memory_max.as_f64(),

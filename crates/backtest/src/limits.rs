@@ -24,11 +24,7 @@ pub(super) fn configured(own: &VmSettings) -> ConfiguredOptions {
 impl Grid {
     /// The sizes up to `max` of the method that changes `resource`, also if the resource is switched off.
     fn of_method(resource: Resource, own: &VmSettings, max: f64) -> Self {
-        let every = |grain: f64| Self {
-            min: grain,
-            max: max.max(grain),
-            grain,
-        };
+        let every = |grain: f64| Self { min: grain, max: max.max(grain), grain };
         match (resource, own.cpu.method, own.memory.method) {
             (Resource::Cpu, CpuMethod::Cpulimit, _) => every(CPULIMIT_GRAIN.as_f64()),
             (Resource::Cpu, CpuMethod::Auto | CpuMethod::Vcpus | CpuMethod::Off, _)
@@ -60,11 +56,7 @@ impl Grid {
             Resource::Memory => (limits.memory_min.as_f64(), limits.memory_max.as_f64()),
         };
         let method = Self::of_method(resource, own, max);
-        Self {
-            min: method.fit(min),
-            max: method.top(),
-            grain: method.grain,
-        }
+        Self { min: method.fit(min), max: method.top(), grain: method.grain }
     }
 }
 
@@ -151,10 +143,9 @@ mod tests {
         for (cores, mib) in [(500, 700), (1000, 1024), (12_500, 3000), (64_000, 262_144)] {
             let (cores, size) = (Cores::milli(cores), Mib(mib));
             let own = within_reach(&up_to(cores, Some(size), &own));
-            for (resource, max) in [
-                (Resource::Cpu, cores.as_f64()),
-                (Resource::Memory, size.as_f64()),
-            ] {
+            for (resource, max) in
+                [(Resource::Cpu, cores.as_f64()), (Resource::Memory, size.as_f64())]
+            {
                 let judged = Grid::whole_steps(resource, max);
                 assert_eq!(Grid::within_limits(resource, &own).sizes(), judged.sizes());
             }

@@ -28,13 +28,7 @@ pub struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     pub fn new(demand: &'a Demand) -> Self {
-        Self {
-            demand,
-            at: 0,
-            samples: Vec::new(),
-            full_ms: 0,
-            unmet: 0.0,
-        }
+        Self { demand, at: 0, samples: Vec::new(), full_ms: 0, unmet: 0.0 }
     }
 
     /// The samples since the last [`Meter::clear`], oldest first; an interruption in the history discards the samples before it.
@@ -81,10 +75,7 @@ impl<'a> Meter<'a> {
     /// Measures the memory in use at `now` with the allocation `held`.
     pub fn memory(&mut self, now: i64, held: f64) {
         if let Some(piece) = self.piece_at(now).filter(|piece| piece.start <= now) {
-            self.samples.push(Usage {
-                span: Duration::ZERO,
-                value: piece.value.min(held),
-            });
+            self.samples.push(Usage { span: Duration::ZERO, value: piece.value.min(held) });
         }
     }
 

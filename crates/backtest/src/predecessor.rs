@@ -70,10 +70,7 @@ mod tests {
     use super::*;
 
     fn hours(values: &[f64]) -> Demand {
-        let points: Vec<_> = (0..)
-            .step_by(3_600_000)
-            .zip(values.iter().copied())
-            .collect();
+        let points: Vec<_> = (0..).step_by(3_600_000).zip(values.iter().copied()).collect();
         Demand::new(&points, Duration::from_secs(3600)).unwrap()
     }
 
@@ -92,13 +89,8 @@ mod tests {
     fn memory_moves_by_dimms() {
         let grid = Grid::whole_steps(Resource::Memory, 4096.0);
         let demand = hours(&[3900.0]);
-        let allocations = size_history(
-            Resource::Memory,
-            &demand,
-            grid,
-            3584.0,
-            Duration::from_secs(2),
-        );
+        let allocations =
+            size_history(Resource::Memory, &demand, grid, 3584.0, Duration::from_secs(2));
         assert_eq!(allocations, [(0, 3584.0), (3_000, 4096.0)]);
     }
 }

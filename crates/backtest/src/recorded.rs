@@ -50,16 +50,11 @@ pub(crate) fn trace(
     let step = step(points);
     // Both series get the same times, so a point needs every value that the trace uses.
     let known = points.iter().filter_map(|point| {
-        let memory = if max_memory.is_some() {
-            point.memory?
-        } else {
-            0.0
-        };
+        let memory = if max_memory.is_some() { point.memory? } else { 0.0 };
         Some((point.time * 1000, point.cpu_need()?, memory))
     });
-    let (cpu, memory): (Vec<_>, Vec<_>) = known
-        .map(|(at, cpu, memory)| ((at, cpu), (at, memory)))
-        .unzip();
+    let (cpu, memory): (Vec<_>, Vec<_>) =
+        known.map(|(at, cpu, memory)| ((at, cpu), (at, memory))).unzip();
     // A value is valid for one step only, so an interruption in the record does not count as demand.
     let memory = match max_memory {
         Some(_) => Some(Demand::new(&memory, step)?.known_for(step)),
@@ -97,20 +92,12 @@ pub(crate) fn joined(own: Vec<Point>, record: &[Point]) -> Vec<Point> {
     let (own_step, parts) = (seconds(&own), (seconds(record) / seconds(&own)).max(1));
     // A mean over half an hour is used as the mean of each of its parts.
     let finer = record.iter().flat_map(|point| {
-        (0..parts).map(move |part| Point {
-            time: point.time + part * own_step,
-            ..*point
-        })
+        (0..parts).map(move |part| Point { time: point.time + part * own_step, ..*point })
     });
     // The newest samples are not stored yet, so the record always reaches a little further.
-    let has_ended = record
-        .iter()
-        .rfind(known)
-        .is_some_and(|point| point.time > last + UNSTORED_S);
+    let has_ended = record.iter().rfind(known).is_some_and(|point| point.time > last + UNSTORED_S);
     let outside = finer.filter(|point| point.time < first || (has_ended && point.time > last));
-    let within = own
-        .into_iter()
-        .filter(|point| (first..=last).contains(&point.time));
+    let within = own.into_iter().filter(|point| (first..=last).contains(&point.time));
     let mut all: Vec<Point> = outside.chain(within).collect();
     all.sort_by_key(|point| point.time);
     all
@@ -128,12 +115,7 @@ mod tests {
     use super::*;
 
     fn point(time: i64, cpu: Option<f64>) -> Point {
-        Point {
-            time,
-            cpu,
-            max_cpu: Some(4.0),
-            memory: Some(2048.0),
-        }
+        Point { time, cpu, max_cpu: Some(4.0), memory: Some(2048.0) }
     }
 
     #[test]
@@ -145,11 +127,7 @@ mod tests {
             point(1_000_180, Some(2.0)),
         ];
         let trace = trace("101", &points, Cores::whole(4), Some(Mib::gib(4))).unwrap();
-        let pieces: Vec<_> = trace
-            .cpu
-            .pieces()
-            .map(|p| (p.start, p.end, p.value))
-            .collect();
+        let pieces: Vec<_> = trace.cpu.pieces().map(|p| (p.start, p.end, p.value)).collect();
         assert_eq!(pieces, [(0, 60_000, 1.0), (180_000, 240_000, 2.0)]);
         assert_eq!(trace.cpu.unknown(), 120_000);
         assert_eq!(trace.memory.unwrap().unknown(), 120_000);
@@ -159,37 +137,21 @@ mod tests {
     fn time_at_the_most_that_a_vm_could_use_is_counted() {
         let points = [(0, 3.95), (1800, 3.97), (3600, 4.0)].map(|(at, cpu)| point(at, Some(cpu)));
         assert_eq!(full_hours(&points, true), 1.0);
-        let unknown = Point {
-            max_cpu: None,
-            ..point(0, Some(4.0))
-        };
+        let unknown = Point { max_cpu: None, ..point(0, Some(4.0)) };
         assert_eq!(full_hours(&[unknown], true), 0.0);
-        let cpu_only = points.map(|point| Point {
-            memory: None,
-            ..point
-        });
+        let cpu_only = points.map(|point| Point { memory: None, ..point });
         assert_eq!(full_hours(&cpu_only, false), 1.0);
     }
 
     #[test]
     fn the_agents_samples_go_first_and_an_interruption_in_them_is_not_filled() {
-        let own = [
-            (1800, Some(1.0)),
-            (2700, None),
-            (3600, Some(2.0)),
-            (4500, None),
-        ];
+        let own = [(1800, Some(1.0)), (2700, None), (3600, Some(2.0)), (4500, None)];
         let own = own.map(|(time, cpu)| point(time, cpu)).to_vec();
         let record = [0, 1800, 3600].map(|time| point(time, Some(9.0)));
         let joined = joined(own.clone(), &record);
         let seen: Vec<_> = joined.iter().map(|p| (p.time, p.cpu)).collect();
-        let expected = [
-            (0, Some(9.0)),
-            (900, Some(9.0)),
-            (1800, Some(1.0)),
-            (2700, None),
-            (3600, Some(2.0)),
-        ];
+        let expected =
+            [(0, Some(9.0)), (900, Some(9.0)), (1800, Some(1.0)), (2700, None), (3600, Some(2.0))];
         assert_eq!(seen, expected);
         let later = [0, 1800, 9000].map(|time| point(time, Some(9.0)));
         assert!(super::joined(own, &later).contains(&later[2]));
@@ -199,9 +161,6 @@ mod tests {
     #[test]
     fn a_recording_without_values_gives_no_trace() {
         let points = [point(0, None), point(60, None)];
-        assert_eq!(
-            trace("101", &points, Cores::whole(4), Some(Mib::gib(4))),
-            None
-        );
+        assert_eq!(trace("101", &points, Cores::whole(4), Some(Mib::gib(4))), None);
     }
 }

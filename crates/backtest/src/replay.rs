@@ -122,10 +122,7 @@ impl Replay<'_> {
         let Some(snapshots) = SimulatedNode::new(self.resource, grid, origin, self.own) else {
             return (SizeHistory::new(), None);
         };
-        let calm_settings = Settings {
-            check_interval: LONGEST_CALM_SPAN,
-            ..settings.clone()
-        };
+        let calm_settings = Settings { check_interval: LONGEST_CALM_SPAN, ..settings.clone() };
         let held = snapshots.allocated_size();
         let run = Run {
             replay: self,
@@ -204,9 +201,7 @@ impl Run<'_> {
     /// The time at which the change in progress is effective.
     fn live(&self) -> Option<i64> {
         let (change, begun) = self.changes.running().first()?;
-        Some(milliseconds(
-            *begun + method_times::until_live(change.method),
-        ))
+        Some(milliseconds(*begun + method_times::until_live(change.method)))
     }
 
     /// The next regular tick, or the earlier one that follows the end of a change.
@@ -266,10 +261,7 @@ impl Run<'_> {
             return i64::MAX;
         }
         if self.window_changes.is_none_or(|at| at <= next) {
-            let changes = self
-                .replay
-                .own
-                .changes_at(self.moment(next), &self.settings.zone);
+            let changes = self.replay.own.changes_at(self.moment(next), &self.settings.zone);
             self.window_changes = changes.map(|at| at.as_millis() - self.replay.begin.as_millis());
         }
         self.window_changes.map_or(i64::MAX, |at| at - 1)
@@ -298,11 +290,7 @@ impl Run<'_> {
         while decides - quiet > self.tick {
             let middle = quiet + (decides - quiet) / self.tick / 2 * self.tick;
             (self.learned, self.last_tick) = before.clone();
-            if is_quiet(&self.decide_at(middle)) {
-                quiet = middle
-            } else {
-                decides = middle
-            }
+            if is_quiet(&self.decide_at(middle)) { quiet = middle } else { decides = middle }
         }
         (self.learned, self.last_tick) = before;
         if quiet >= next {

@@ -117,13 +117,7 @@ impl Serialize for Comparison {
             &rounded(self.bill(SizingMethod::Agent).demand),
         )?;
         for (way, bill) in &self.bills {
-            map.serialize_entry(
-                way.key(),
-                &Named {
-                    bill,
-                    unit: self.unit(),
-                },
-            )?;
+            map.serialize_entry(way.key(), &Named { bill, unit: self.unit() })?;
         }
         map.end()
     }
@@ -246,12 +240,7 @@ impl VmReport {
             Resource::Memory => (self.demand.1.as_ref()?, &self.memory, self.max_memory_mib?),
         };
         let shrinking = Some(&self.shrinking[resource as usize]).filter(|sizes| *sizes != given);
-        Some(Course {
-            demand,
-            given,
-            shrinking,
-            max,
-        })
+        Some(Course { demand, given, shrinking, max })
     }
 }
 
@@ -287,8 +276,7 @@ impl BacktestReport {
             total.cpu.add(&summary.cpu);
             if let Some(memory) = &summary.memory {
                 let sum = &mut total.memory;
-                sum.get_or_insert_with(|| empty_comparison(Resource::Memory))
-                    .add(memory);
+                sum.get_or_insert_with(|| empty_comparison(Resource::Memory)).add(memory);
             }
         }
         Self { vms, total, notes }
@@ -296,10 +284,7 @@ impl BacktestReport {
 }
 
 fn empty_comparison(resource: Resource) -> Comparison {
-    Comparison {
-        resource,
-        bills: SizingMethod::ALL.map(|way| (way, Bill::default())).into(),
-    }
+    Comparison { resource, bills: SizingMethod::ALL.map(|way| (way, Bill::default())).into() }
 }
 
 /// A sum without rounding errors.
@@ -314,9 +299,7 @@ fn hours<S: Serializer>(sum: &f64, serializer: S) -> Result<S::Ok, S::Error> {
 /// Converts milliseconds to seconds.
 fn seconds<S: Serializer>(allocations: &SizeHistory, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(
-        allocations
-            .iter()
-            .map(|(at, amount)| (number(*at as f64 / 1000.0), number(*amount))),
+        allocations.iter().map(|(at, amount)| (number(*at as f64 / 1000.0), number(*amount))),
     )
 }
 

@@ -120,11 +120,7 @@ impl RealGuest<'_> {
             Methods::wanted_by(self.own, &next.configured_options()),
         );
         let config = advised.applied_to(next);
-        RealGuest {
-            config: &config,
-            ..*self
-        }
-        .setup()
+        RealGuest { config: &config, ..*self }.setup()
     }
 
     /// The settings with the limits that the agent derives from the guest.
@@ -137,10 +133,7 @@ impl RealGuest<'_> {
     }
 
     fn node_cpus(&self) -> u32 {
-        self.places
-            .here
-            .cpus
-            .unwrap_or(self.config.max_vcpus().max(1))
+        self.places.here.cpus.unwrap_or(self.config.max_vcpus().max(1))
     }
 
     /// The CPUs that the guest sees without the agent.
@@ -157,11 +150,7 @@ impl RealGuest<'_> {
 
     fn wish(&self) -> TargetSize {
         let limits = Limits::widest(self.own, &self.configured);
-        TargetSize {
-            cpu: limits.cpu_max,
-            memory: limits.memory_max,
-            host_cpus: self.node_cpus(),
-        }
+        TargetSize { cpu: limits.cpu_max, memory: limits.memory_max, host_cpus: self.node_cpus() }
     }
 
     fn vcpus(&self) -> Capability {
@@ -215,10 +204,9 @@ impl RealGuest<'_> {
         let (method, setting) = match self.own.cpu.method {
             CpuMethod::Off => return None,
             CpuMethod::Auto if self.configured.cpulimit.is_none() => return None,
-            CpuMethod::Auto | CpuMethod::Cpulimit => (
-                Method::ContainerCpuLimit,
-                (CpuMethod::Cpulimit, self.cpus()),
-            ),
+            CpuMethod::Auto | CpuMethod::Cpulimit => {
+                (Method::ContainerCpuLimit, (CpuMethod::Cpulimit, self.cpus()))
+            }
             CpuMethod::Vcpus => (Method::Cores, (CpuMethod::Vcpus, all)),
         };
         self.container_has(method).then_some(setting)

@@ -166,12 +166,7 @@ impl SimulatedNode {
             limits: BTreeMap::new(),
             spent: BTreeMap::new(),
         };
-        Some(Self {
-            snapshot,
-            id,
-            resource,
-            method,
-        })
+        Some(Self { snapshot, id, resource, method })
     }
 
     /// The allocation, in cores or mebibytes.

@@ -94,9 +94,7 @@ impl Demand {
     pub fn new(points: &[(i64, f64)], last: Duration) -> Option<Self> {
         let origin = points.first()?.0;
         let rising = points.windows(2).all(|pair| pair[0].0 < pair[1].0);
-        let sound = points
-            .iter()
-            .all(|(_, value)| value.is_finite() && *value >= 0.0);
+        let sound = points.iter().all(|(_, value)| value.is_finite() && *value >= 0.0);
         let last_ms = i64::try_from(last.as_millis()).ok()?;
         if !rising || !sound || last_ms == 0 {
             return None;
@@ -126,11 +124,7 @@ impl Demand {
 
     /// The milliseconds without data.
     pub fn unknown(&self) -> i64 {
-        self.end()
-            - self
-                .pieces()
-                .map(|piece| piece.end - piece.start)
-                .sum::<i64>()
+        self.end() - self.pieces().map(|piece| piece.end - piece.start).sum::<i64>()
     }
 
     pub fn piece(&self, index: usize) -> Option<Piece> {

@@ -107,10 +107,7 @@ fn authorize_with(
             Some(facts.baseline)
         }
     };
-    Ok(Authorization {
-        config,
-        new_baseline,
-    })
+    Ok(Authorization { config, new_baseline })
 }
 
 /// Stores that `qm set` is about to run with `options` on `vm`. No change of a VM with shared data starts without this
@@ -129,10 +126,7 @@ pub fn record_intent(
     let digest = config_digest(&text);
     let ours = overwrite_pending(files, vm, (&config, &text), options)?;
     let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
-        return Ok(IntentResult {
-            digest,
-            ..IntentResult::default()
-        });
+        return Ok(IntentResult { digest, ..IntentResult::default() });
     };
     // An admin can release a VM before the agent of this node has taken it over.
     if facts.owner != *node {
@@ -215,9 +209,7 @@ pub fn adopt_requested_values(
     let Some(mut facts) = facts.filter(|facts| facts.matches_config(&config)) else {
         return Ok(());
     };
-    facts
-        .baseline
-        .adopt_configured_options(&config.configured_options(), options);
+    facts.baseline.adopt_configured_options(&config.configured_options(), options);
     Ok(facts.write(files, vm)?)
 }
 

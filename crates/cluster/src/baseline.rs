@@ -57,12 +57,7 @@ pub(super) struct Intent {
 
 impl Intent {
     fn new(from: SizeValue, to: SizeValue, at: Moment) -> Self {
-        Self {
-            from,
-            to,
-            at,
-            is_exact: false,
-        }
+        Self { from, to, at, is_exact: false }
     }
 
     /// The intent of a command that sets `option` to `to` in the configuration `is`.
@@ -117,8 +112,7 @@ impl Baseline {
 
     /// The values that the agent set, if they differ from the configured values.
     pub(super) fn agent_values(&self) -> impl Iterator<Item = (SizeOption, SizeValue)> {
-        self.targets()
-            .filter(|(option, to)| self.own.get(*option) != *to)
+        self.targets().filter(|(option, to)| self.own.get(*option) != *to)
     }
 
     /// As [`Self::agent_values`], and the configured values that an unfinished change is about to restore.
@@ -158,9 +152,7 @@ impl Baseline {
     /// would lower the baseline.
     fn own_at_agents_value(&self, option: SizeOption, value: SizeValue) -> Option<SizeValue> {
         let lowers = SizeOption::rank(value) < SizeOption::rank(self.own.get(option));
-        self.recent
-            .configured_value(option, value)
-            .filter(|_| lowers)
+        self.recent.configured_value(option, value).filter(|_| lowers)
     }
 
     /// The value of `option` before an unfinished change, if it differs from the configured value. The guest keeps it if
@@ -212,9 +204,7 @@ impl Baseline {
     ) {
         let deleted = |option: SizeOption| {
             let names = options.iter().filter(|(name, _)| *name == "delete");
-            names
-                .flat_map(|(_, names)| names.split(','))
-                .any(|name| name == option.name())
+            names.flat_map(|(_, names)| names.split(',')).any(|name| name == option.name())
         };
         for option in SizeOption::ALL {
             let set = options.iter().find(|(name, _)| *name == option.name());
@@ -226,8 +216,7 @@ impl Baseline {
             self.begun.insert(option.method().resource(), at);
             self.extend_reach(option, to);
             self.remember_value(option, recent::ReplacedBy::Agent, at);
-            self.intents
-                .insert(option, Intent::for_command(is, option, to, at));
+            self.intents.insert(option, Intent::for_command(is, option, to, at));
         }
     }
 
@@ -311,10 +300,9 @@ impl Baseline {
             Method::Dimm | Method::Limit => vec![(SizeOption::Memory, from, to)],
             Method::Cores => vec![(SizeOption::Cores, from, to)],
             // The same command turns auto-ballooning off.
-            Method::Balloon | Method::VirtioMem => vec![
-                (SizeOption::Balloon, from, to),
-                (SizeOption::Shares, 0.0, 0.0),
-            ],
+            Method::Balloon | Method::VirtioMem => {
+                vec![(SizeOption::Balloon, from, to), (SizeOption::Shares, 0.0, 0.0)]
+            }
         };
 
         // Update the intent of each option, or recreate it if it was lost.
@@ -348,10 +336,7 @@ impl Baseline {
             let is_on_purpose = *option == SizeOption::Vcpus && is.has_vcpu_slots;
             next.get(*option) != is.get(*option) && next.get(*option) == intent.to && !is_on_purpose
         };
-        self.unfinished_intents()
-            .filter(waits)
-            .map(|(option, _)| option)
-            .collect()
+        self.unfinished_intents().filter(waits).map(|(option, _)| option).collect()
     }
 
     /// The options that a person changed. If `was_restored` is true, the configuration is from a snapshot or a backup
@@ -445,12 +430,7 @@ impl Baseline {
     ) {
         let left = self.left_pending(is, next).into_iter();
         self.accept_configuration(is, edits, at);
-        let unfinished = |option| {
-            (
-                option,
-                Intent::for_command(is, option, next.get(option), at),
-            )
-        };
+        let unfinished = |option| (option, Intent::for_command(is, option, next.get(option), at));
         self.intents.extend(left.map(unfinished));
     }
 

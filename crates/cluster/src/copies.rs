@@ -134,10 +134,7 @@ impl Sources {
 
 impl Source {
     fn copied(&self, is: &ConfiguredOptions) -> Option<CloneOrigin> {
-        let own = ConfiguredOptions {
-            max_vcpus: is.max_vcpus,
-            ..self.baseline.own
-        };
+        let own = ConfiguredOptions { max_vcpus: is.max_vcpus, ..self.baseline.own };
         if own == *is || !self.baseline.accounts_for(is) {
             return None;
         }
@@ -218,11 +215,8 @@ impl OwnedVm {
         }
 
         // A likely copy has a creation time, and either a balloon size with `shares: 0`, or `vcpus` without a balloon.
-        let has_traces = if is.balloon.is_some() {
-            is.shares == Some(0)
-        } else {
-            is.vcpus.is_some()
-        };
+        let has_traces =
+            if is.balloon.is_some() { is.shares == Some(0) } else { is.vcpus.is_some() };
         if config.created.is_none() || !has_traces {
             return Ok(());
         }
@@ -254,11 +248,7 @@ mod tests {
     /// The recorded configurations of copies. The agent had given 6 vCPUs and 5 GiB to their source.
     macro_rules! recorded {
         ($name:literal) => {
-            include_str!(concat!(
-                "../../../tests/data/recordings/copies/",
-                $name,
-                ".conf"
-            ))
+            include_str!(concat!("../../../tests/data/recordings/copies/", $name, ".conf"))
         };
     }
 
@@ -292,11 +282,7 @@ mod tests {
     /// The origin of VM 200 with the configuration `copy`.
     fn origin_among(sources: &Sources, copy: &str) -> Option<CloneOrigin> {
         let copy = VmConfig::parse(copy);
-        sources.origin(
-            "200".parse().unwrap(),
-            copy.created,
-            &copy.configured_options(),
-        )
+        sources.origin("200".parse().unwrap(), copy.created, &copy.configured_options())
     }
 
     fn origin(source: &str, copy: &str) -> Option<CloneOrigin> {
@@ -358,9 +344,7 @@ mod tests {
             notes: Vec::new(),
             report: AgentReport::new("0.1.0", now, String::new(), None),
         };
-        let view = Member::new(node)
-            .round(&Mounted::new(layout), round)
-            .unwrap();
+        let view = Member::new(node).round(&Mounted::new(layout), round).unwrap();
         let balloon = view.configured.get(&vm).and_then(|own| own.balloon);
         assert_eq!(balloon.map(|size| size.0), Some(2048), "{view:?}");
         assert!(view.holds.is_empty() && view.by_hand.is_empty(), "{view:?}");
@@ -410,10 +394,7 @@ mod tests {
             &facts.baseline.own,
             resource
         )));
-        assert_eq!(
-            origin_among(&sources, recorded!("clone-with-description")),
-            None
-        );
+        assert_eq!(origin_among(&sources, recorded!("clone-with-description")), None);
     }
 
     #[test]

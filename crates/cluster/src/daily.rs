@@ -25,21 +25,10 @@ pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result
     // Collect the findings of all nodes and VMs, each with the name of its subject. A node that stays offline has
     // had its one warning.
     let mut attention = Vec::new();
-    for NodeOverview {
-        node,
-        attention: of_node,
-        ..
-    } in seen.nodes.iter().filter(|it| it.online)
-    {
+    for NodeOverview { node, attention: of_node, .. } in seen.nodes.iter().filter(|it| it.online) {
         attention.extend(of_node.iter().map(|what| format!("{node}: {what}")));
     }
-    for VmOverview {
-        vmid,
-        kind,
-        attention: of_vm,
-        ..
-    } in &seen.vms
-    {
+    for VmOverview { vmid, kind, attention: of_vm, .. } in &seen.vms {
         let kind = kind.unwrap_or_default();
         attention.extend(of_vm.iter().map(|what| format!("{kind} {vmid}: {what}")));
     }

@@ -37,21 +37,8 @@ pub struct Edit {
 impl Edit {
     /// Converts the edit for the other crates, if it changed the size of the guest.
     pub fn by_hand(self, vm: VmId, settled: bool) -> Option<ByHand> {
-        let Self {
-            option,
-            from,
-            to,
-            is_same_size,
-            was_agents,
-        } = self;
-        (!is_same_size).then_some(ByHand {
-            vm,
-            option,
-            from,
-            to,
-            settled,
-            was_agents,
-        })
+        let Self { option, from, to, is_same_size, was_agents } = self;
+        (!is_same_size).then_some(ByHand { vm, option, from, to, settled, was_agents })
     }
 }
 
@@ -70,10 +57,7 @@ impl Edits {
     /// Starts the comparison anew if the VM has another `uuid`: it can have been replaced between two rounds.
     pub(super) fn track_identity(&mut self, uuid: &Option<String>) {
         if self.uuid != *uuid {
-            *self = Self {
-                uuid: uuid.clone(),
-                ..Self::default()
-            };
+            *self = Self { uuid: uuid.clone(), ..Self::default() };
         }
     }
 
@@ -108,10 +92,7 @@ impl OwnedVm {
         self.report_earlier_edit(files, vm, view);
         let known = match &self.facts {
             Some(facts) => &facts.baseline,
-            None => self
-                .edits
-                .last_settings
-                .get_or_insert_with(|| Baseline::new(*is)),
+            None => self.edits.last_settings.get_or_insert_with(|| Baseline::new(*is)),
         };
         if known.is_settled(is) {
             self.edits.changing = None;
@@ -122,15 +103,9 @@ impl OwnedVm {
         let (config, text) = unlocked_config_with_text(files, node, vm)?;
         let is = config.configured_options();
         self.read_facts(files, (node, vm), &config)?;
-        let was_restored = self
-            .facts
-            .as_mut()
-            .is_some_and(|facts| facts.was_restored(&config, &text));
-        let Edits {
-            last_settings,
-            changing,
-            ..
-        } = &mut self.edits;
+        let was_restored =
+            self.facts.as_mut().is_some_and(|facts| facts.was_restored(&config, &text));
+        let Edits { last_settings, changing, .. } = &mut self.edits;
         let baseline = match (&mut self.facts, last_settings) {
             (Some(facts), _) => &mut facts.baseline,
             (None, last_settings) => last_settings.get_or_insert_with(|| Baseline::new(is)),
@@ -155,9 +130,7 @@ impl OwnedVm {
             }
             self.edits.changing = None;
         }
-        let edits = edits
-            .into_iter()
-            .filter(|edit| !is_prepared(files, vm, edit));
+        let edits = edits.into_iter().filter(|edit| !is_prepared(files, vm, edit));
         let edits = edits.filter_map(|edit| edit.by_hand(vm, settled));
         view.by_hand.extend(edits);
         Ok(())
@@ -171,11 +144,7 @@ impl OwnedVm {
         config: &VmConfig,
     ) -> Result<(), Denied> {
         self.facts = VmFacts::read(files, vm)?.filter(|facts| facts.owner == *node);
-        if self
-            .facts
-            .as_ref()
-            .is_some_and(|facts| !facts.matches_config(config))
-        {
+        if self.facts.as_ref().is_some_and(|facts| !facts.matches_config(config)) {
             return Err(Denied::State(OutcomeCause::EarlierGuest));
         }
         Ok(())
@@ -192,12 +161,8 @@ impl OwnedVm {
             let own = &facts.baseline.own;
             let is_it =
                 |edit: &Edit| own.get(edit.option) == edit.to && !is_prepared(files, vm, edit);
-            let edits = last_settings
-                .edits(&edited, false)
-                .into_iter()
-                .filter(is_it);
-            view.by_hand
-                .extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
+            let edits = last_settings.edits(&edited, false).into_iter().filter(is_it);
+            view.by_hand.extend(edits.filter_map(|edit| edit.by_hand(vm, true)));
         }
         self.edits.last_settings = None;
     }

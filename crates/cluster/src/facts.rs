@@ -131,9 +131,8 @@ impl VmFacts {
             let (sources, mut own) = (Sources::read(files)?, facts.baseline.own);
             for resource in Resource::ALL {
                 if sources.confirm(vm, config, &noted.own, resource) {
-                    for option in SizeOption::ALL
-                        .into_iter()
-                        .filter(|it| it.method().resource() == resource)
+                    for option in
+                        SizeOption::ALL.into_iter().filter(|it| it.method().resource() == resource)
                     {
                         own.set(option, noted.own.get(option));
                     }
@@ -296,10 +295,7 @@ impl VmFacts {
     fn has_size_set_by_agent(&self, config: &VmConfig) -> bool {
         let last_set = |resource| self.changes.get(&resource).map(|change| change.to);
         let cpulimit = config.cpulimit.map(Amount::Cpu);
-        let cores = (
-            SizeOption::Cores,
-            config.configured_options().get(SizeOption::Cores),
-        );
+        let cores = (SizeOption::Cores, config.configured_options().get(SizeOption::Cores));
         config.container.is_some()
             && (self.baseline.agent_values().any(|set| set == cores)
                 || last_set(Resource::Memory) == Some(Amount::Memory(config.memory))
@@ -313,12 +309,7 @@ impl VmFacts {
 
     /// The same data after `node` took the VM over at `now`.
     pub fn with_owner(self, node: NodeName, now: Moment) -> Self {
-        Self {
-            owner: node,
-            term: self.term.saturating_add(1),
-            written: now,
-            ..self
-        }
+        Self { owner: node, term: self.term.saturating_add(1), written: now, ..self }
     }
 
     /// Removes the data of `vm` after the release.
@@ -388,21 +379,12 @@ impl VmFacts {
     /// The times from which the cooldowns count for an agent of `node` that starts `now`. A change without a stored end has lasted at
     /// most until now.
     pub(super) fn cooldowns(&self, node: &NodeName, now: Moment) -> Vec<(Resource, Moment)> {
-        let made = self
-            .changes
-            .iter()
-            .filter(|(_, change)| change.node == *node);
-        let mut times: Vec<_> = made
-            .map(|(resource, change)| (*resource, change.at))
-            .collect();
+        let made = self.changes.iter().filter(|(_, change)| change.node == *node);
+        let mut times: Vec<_> = made.map(|(resource, change)| (*resource, change.at)).collect();
         let open = self.baseline.unfinished_intents();
         times.extend(open.map(|(option, intent)| (option.method().resource(), intent.at)));
         for (resource, begun) in &self.baseline.begun {
-            if self
-                .changes
-                .get(resource)
-                .is_none_or(|change| change.at < *begun)
-            {
+            if self.changes.get(resource).is_none_or(|change| change.at < *begun) {
                 times.push((*resource, now.min(*begun + USUAL_COMMAND)));
             }
         }
@@ -417,10 +399,7 @@ impl VmFacts {
     /// The number of changes that took effect since `then`, within the last 24 hours.
     pub fn changes_since(&self, then: Moment) -> usize {
         let first = then.minute();
-        self.change_minutes
-            .iter()
-            .filter(|minute| **minute >= first)
-            .count()
+        self.change_minutes.iter().filter(|minute| **minute >= first).count()
     }
 }
 

@@ -27,19 +27,15 @@ struct ManagerStatus {
 
 impl Default for HaStatus {
     fn default() -> Self {
-        Self {
-            managed: BTreeSet::new(),
-            states: Ok(BTreeMap::new()),
-        }
+        Self { managed: BTreeSet::new(), states: Ok(BTreeMap::new()) }
     }
 }
 
 impl HaStatus {
     /// Reads `ha/resources.cfg` and `ha/manager_status`. Both are missing if HA is not used.
     pub fn read(files: &impl SharedFiles) -> Result<Self, FilesError> {
-        let managed = files
-            .read("ha/resources.cfg")?
-            .map_or_else(BTreeSet::new, |text| managed(&text));
+        let managed =
+            files.read("ha/resources.cfg")?.map_or_else(BTreeSet::new, |text| managed(&text));
         if managed.is_empty() {
             return Ok(Self::default());
         }
@@ -93,11 +89,7 @@ fn managed(text: &str) -> BTreeSet<VmId> {
                 managed.remove(&vm);
             }
         } else if let Some((kind, id)) = line.split_once(':') {
-            section = if matches!(kind, "vm" | "ct") {
-                id.trim().parse().ok()
-            } else {
-                None
-            };
+            section = if matches!(kind, "vm" | "ct") { id.trim().parse().ok() } else { None };
             managed.extend(section);
         }
     }
@@ -114,11 +106,7 @@ fn states(text: &str) -> Result<BTreeMap<VmId, String>, HaStatusError> {
         let number = id.strip_prefix("vm:").or(id.strip_prefix("ct:"))?;
         Some((number.parse().ok()?, state))
     };
-    Ok(status
-        .service_status
-        .into_iter()
-        .filter_map(state_of)
-        .collect())
+    Ok(status.service_status.into_iter().filter_map(state_of).collect())
 }
 
 #[cfg(test)]
@@ -131,10 +119,7 @@ mod tests {
 
     fn status(manager: &str) -> HaStatus {
         let resources = "vm: 101\n\tstate started\n\nvm: 102\n\tcomment x\n\tstate ignored\n\nct: 103\n\tstate started\n";
-        HaStatus {
-            managed: managed(resources),
-            states: states(manager),
-        }
+        HaStatus { managed: managed(resources), states: states(manager) }
     }
 
     #[test]
@@ -143,10 +128,7 @@ mod tests {
         assert_eq!(managed(recorded), BTreeSet::from([vm(103)]));
         let ours = status("{}");
         assert!(ours.manages(vm(101)));
-        assert!(
-            !ours.manages(vm(102)),
-            "ignored means that HA leaves it alone"
-        );
+        assert!(!ours.manages(vm(102)), "ignored means that HA leaves it alone");
         assert!(ours.manages(vm(103)), "a container is a guest, too");
     }
 
@@ -165,10 +147,7 @@ mod tests {
             let text = format!(
                 r#"{{"service_status":{{"vm:101":{{"node":"a","state":"{state}","uid":"x"}}}}}}"#
             );
-            assert_eq!(
-                status(&text).blocking_state(vm(101)).as_deref(),
-                Some(state)
-            );
+            assert_eq!(status(&text).blocking_state(vm(101)).as_deref(), Some(state));
         }
         let calm =
             status(r#"{"service_status":{"vm:101":{"node":"a","state":"started"}},"timestamp":1}"#);

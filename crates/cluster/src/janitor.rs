@@ -63,11 +63,7 @@ struct Leftover {
 
 impl Default for Janitor {
     fn default() -> Self {
-        Self {
-            checked: None,
-            seen: Leftover::default(),
-            lock: Lock::new("sweep"),
-        }
+        Self { checked: None, seen: Leftover::default(), lock: Lock::new("sweep") }
     }
 }
 
@@ -162,9 +158,7 @@ impl Leftover {
             super::weekly::FIGURES,
         ] {
             let names = files.list(directory)?.into_iter().filter(is_litter);
-            leftover
-                .litter
-                .extend(names.map(|name| format!("{directory}/{name}")));
+            leftover.litter.extend(names.map(|name| format!("{directory}/{name}")));
         }
         Ok(leftover)
     }
@@ -207,10 +201,7 @@ fn sweep(
     // The summary is reported at most once. If the agent fails here, the next summary comes tomorrow. After the first
     // installation there is no day to report.
     let day = || daily::day(files, &read_list(files, ".vmlist")?, now);
-    Ok(CleanUpResult {
-        removed,
-        day: before.and_then(Result::ok).map(|_| day()),
-    })
+    Ok(CleanUpResult { removed, day: before.and_then(Result::ok).map(|_| day()) })
 }
 
 fn marker() -> String {

@@ -23,10 +23,7 @@ pub struct Lock {
 impl Lock {
     /// The lock `name`, not held yet.
     pub fn new(name: &str) -> Self {
-        Self {
-            path: format!("priv/lock/vm-autoscale-{name}"),
-            until: None,
-        }
+        Self { path: format!("priv/lock/vm-autoscale-{name}"), until: None }
     }
 
     /// Tries once to acquire the lock. `at` is the time since the process started.

@@ -100,16 +100,10 @@ impl Member {
             }
         }
         self.last_round = Some(round.at);
-        let clock = Clock {
-            at: round.at,
-            now: round.now,
-        };
+        let clock = Clock { at: round.at, now: round.now };
 
-        let mut view = View {
-            ha: HaStatus::read(files)?,
-            pause: self.read_pause(files)?,
-            ..View::default()
-        };
+        let mut view =
+            View { ha: HaStatus::read(files)?, pause: self.read_pause(files)?, ..View::default() };
         // Nothing may fail after acquiring the VMs, because that reports an arrival only once.
         if round.quorate {
             view.release_requests = release_requests::for_node(files, &self.node)?;
@@ -129,26 +123,20 @@ impl Member {
                 seen.free && self.own.get(vm).is_some_and(|own| own.baseline().is_some());
             seen.owner == self.node && (!is_acquired || seen.settings.is_none()) && !is_known
         });
-        self.unacquired
-            .refresh(files, &self.node, unacquired, clock.at);
+        self.unacquired.refresh(files, &self.node, unacquired, clock.at);
         let own = self.own.iter();
         let own = own.filter_map(|(vm, own)| Some((*vm, own.baseline()?)));
         for (vm, baseline) in BTreeMap::from_iter(own.chain(self.unacquired.baselines())) {
             view.configured.insert(vm, baseline.own);
             let values = baseline.agent_values();
-            view.agent_values
-                .extend(values.map(|(option, value)| ((vm, option), value)));
+            view.agent_values.extend(values.map(|(option, value)| ((vm, option), value)));
         }
         let here = round.vms.iter().filter(|(_, seen)| seen.owner == self.node);
         let configured =
             here.map(|(vm, seen)| (*vm, view.configured.get(vm).copied().or(seen.settings)));
-        view.before_prepare = self
-            .preparations
-            .refresh(files, &self.node, configured, clock.at);
+        view.before_prepare = self.preparations.refresh(files, &self.node, configured, clock.at);
         if round.quorate {
-            view.problem = self
-                .housekeeping(files, round.report, clock, &mut view)
-                .err();
+            view.problem = self.housekeeping(files, round.report, clock, &mut view).err();
         }
         Ok(view)
     }
@@ -156,15 +144,11 @@ impl Member {
     /// Stores the remaining changes when the agent stops, and reports that it stopped.
     pub fn stop(&mut self, files: &impl SharedFiles, round: Round) -> Result<(), FilesError> {
         self.queue_notes(round.notes);
-        let clock = Clock {
-            at: round.at,
-            now: round.now,
-        };
+        let clock = Clock { at: round.at, now: round.now };
         self.store_changes(files, clock, &round.vms);
         let mut report = round.report;
         report.running = false;
-        self.reporter
-            .write_if_due(files, &self.node, report, clock.at, clock.now)
+        self.reporter.write_if_due(files, &self.node, report, clock.at, clock.now)
     }
 
     /// Queues the learned state of `vm` after an edit by hand or an undone shrink, so that the hold also applies after a
@@ -211,10 +195,7 @@ impl Member {
     ) {
         let node = self.node.clone();
         let sources = OnceCell::new();
-        for (vm, seen) in vms
-            .iter()
-            .filter(|(_, seen)| seen.owner == node && seen.free)
-        {
+        for (vm, seen) in vms.iter().filter(|(_, seen)| seen.owner == node && seen.free) {
             if let Some(hold) = self.acquire(files, *vm, seen, clock, quorate, view) {
                 view.holds.insert(*vm, hold);
             } else if let (true, Some(own), Some(is)) =
@@ -252,23 +233,18 @@ impl Member {
                 Ok(arrival) => view.arrivals.extend(arrival),
                 Err(why) => {
                     self.own.remove(&vm);
-                    return Some(Hold::HandOver {
-                        why: HandOverObstacle::Text(why.to_string()),
-                    });
+                    return Some(Hold::HandOver { why: HandOverObstacle::Text(why.to_string()) });
                 }
             }
         }
         // A change needs shared data that were read and that contain the previous change.
         let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
-            return Some(Hold::HandOver {
-                why: HandOverObstacle::NotRead,
-            });
+            return Some(Hold::HandOver { why: HandOverObstacle::NotRead });
         };
         own.edits.track_identity(&seen.uuid);
         // Without quorum, returned memory cannot be recorded, and no other change is made anyway.
-        (quorate && self.unstored.contains_key(&vm)).then_some(Hold::HandOver {
-            why: HandOverObstacle::NotStored,
-        })
+        (quorate && self.unstored.contains_key(&vm))
+            .then_some(Hold::HandOver { why: HandOverObstacle::NotStored })
     }
 
     /// The time at which the shared data of `vm` were read, if they are known.
@@ -348,8 +324,7 @@ impl Member {
         clock: Clock,
         view: &mut View,
     ) -> Result<(), FilesError> {
-        self.reporter
-            .write_if_due(files, &self.node, report, clock.at, clock.now)?;
+        self.reporter.write_if_due(files, &self.node, report, clock.at, clock.now)?;
         let cleaned = self.janitor.clean_up(files, &self.node, clock)?;
         view.cleared = cleaned.removed;
         view.day = cleaned.day.transpose()?;
@@ -399,17 +374,9 @@ impl Member {
         // agent's own disk can also lack its last changes.
         if let (true, Some(facts)) = (is_new, &facts) {
             let times = facts.cooldowns(&self.node, clock.now).into_iter();
-            view.cool_downs
-                .extend(times.map(|(resource, at)| (vm, resource, at)));
+            view.cool_downs.extend(times.map(|(resource, at)| (vm, resource, at)));
         }
-        self.own.insert(
-            vm,
-            OwnedVm {
-                facts,
-                read: Some(clock.at),
-                edits,
-            },
-        );
+        self.own.insert(vm, OwnedVm { facts, read: Some(clock.at), edits });
         Ok(arrival)
     }
 
@@ -454,8 +421,7 @@ impl Member {
             }
         }
         let is_here = |seen: &VmPresence| seen.owner == self.node;
-        self.own
-            .retain(|vm, _| selected.get(vm).is_some_and(is_here));
+        self.own.retain(|vm, _| selected.get(vm).is_some_and(is_here));
     }
 
     /// The configured options of `vm`, if the VM keeps a value of the agent even after a power cycle.

@@ -50,10 +50,7 @@ impl Mounted {
     /// shared data. So the directory is listed once, and only the files in that list are waited for. A file that is
     /// being replaced is in the list with its temporary name.
     pub fn for_one_pass(&self) -> Self {
-        Self {
-            layout: self.layout.clone(),
-            pass: Some(Arc::default()),
-        }
+        Self { layout: self.layout.clone(), pass: Some(Arc::default()) }
     }
 
     /// The nodes on which the guest `vm` of `node` can start, and what all nodes allow for virtio-mem. Blocks.
@@ -67,44 +64,24 @@ impl Mounted {
             nodes.virtio_mem = support.map_err(|why| why.to_string())?;
             Ok(nodes)
         };
-        pass.start_nodes[usize::from(fails_over)]
-            .get_or_init(read)
-            .clone()
+        pass.start_nodes[usize::from(fails_over)].get_or_init(read).clone()
     }
 
     /// See [`Datacenter::read_for`]. Blocks.
     pub fn datacenter(&self, select: &Select) -> Result<Datacenter, String> {
         let read = || Datacenter::read_for(&self.layout, select).map_err(|why| why.to_string());
-        self.pass
-            .clone()
-            .unwrap_or_default()
-            .datacenter
-            .get_or_init(read)
-            .clone()
+        self.pass.clone().unwrap_or_default().datacenter.get_or_init(read).clone()
     }
 
     /// Whether `path` is the shared data of a guest that had none in this pass.
     fn is_unlisted(&self, path: &str) -> bool {
         let guest = |name: &str| name.split('.').next()?.parse::<VmId>().ok();
-        let name = path
-            .strip_prefix(VMS)
-            .and_then(|rest| rest.strip_prefix('/'));
+        let name = path.strip_prefix(VMS).and_then(|rest| rest.strip_prefix('/'));
         let (Some(pass), Some(vm)) = (&self.pass, name.and_then(guest)) else {
             return false;
         };
-        let list = || {
-            Some(
-                self.list(VMS)
-                    .ok()?
-                    .iter()
-                    .filter_map(|name| guest(name))
-                    .collect(),
-            )
-        };
-        pass.listed
-            .get_or_init(list)
-            .as_ref()
-            .is_some_and(|listed| !listed.contains(&vm))
+        let list = || Some(self.list(VMS).ok()?.iter().filter_map(|name| guest(name)).collect());
+        pass.listed.get_or_init(list).as_ref().is_some_and(|listed| !listed.contains(&vm))
     }
 
     /// Locks the shared data while they are read, changed and written, because several threads of the agent do that.
@@ -144,9 +121,7 @@ fn kind(error: &io::Error) -> Option<FilesError> {
     match Errno::from_raw(error.raw_os_error()?) {
         Errno::EACCES | Errno::EPERM | Errno::EROFS => Some(FilesError::NoQuorum),
         Errno::EBUSY => Some(FilesError::Busy),
-        Errno::ENOTCONN => Some(FilesError::NotMounted(
-            "/etc/pve: pmxcfs has stopped".to_owned(),
-        )),
+        Errno::ENOTCONN => Some(FilesError::NotMounted("/etc/pve: pmxcfs has stopped".to_owned())),
         _ => None,
     }
 }
@@ -175,11 +150,7 @@ impl SharedFiles for Mounted {
             return Ok(text);
         }
         // Only agents write these files. An editor can replace another one in any way.
-        let read = if path.starts_with(VMS) {
-            pmxcfs::read_renamed
-        } else {
-            pmxcfs::read_settled
-        };
+        let read = if path.starts_with(VMS) { pmxcfs::read_renamed } else { pmxcfs::read_settled };
         Ok(read(&self.layout, &self.full_path(path))?)
     }
 
@@ -190,20 +161,14 @@ impl SharedFiles for Mounted {
             Err(e) => return Err(self.refused(directory, &e)),
         };
         // Names that are not UTF-8 are not from the agents.
-        let mut names: Vec<String> = entries
-            .flatten()
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .collect();
+        let mut names: Vec<String> =
+            entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect();
         names.sort();
         Ok(names)
     }
 
     fn replace(&self, path: &str, text: &str) -> Result<(), FilesError> {
-        Ok(pmxcfs::replace(
-            &self.layout,
-            &self.full_path(path),
-            text.as_bytes(),
-        )?)
+        Ok(pmxcfs::replace(&self.layout, &self.full_path(path), text.as_bytes())?)
     }
 
     fn remove(&self, path: &str) -> Result<bool, FilesError> {

@@ -67,10 +67,8 @@ fn find(notes: &str) -> impl Iterator<Item = Found<'_>> {
         let rest = &notes[start + BEGIN.len()..];
         // A search that ends at the next `<` keeps the time linear for any notes.
         let (content, _) = rest.split(['\n', '<']).next()?.split_once(END)?;
-        let found = Found {
-            place: start..start + BEGIN.len() + content.len() + END.len(),
-            content,
-        };
+        let found =
+            Found { place: start..start + BEGIN.len() + content.len() + END.len(), content };
         (content.starts_with(OWN) || found.version().is_some()).then_some(found)
     })
 }
@@ -88,9 +86,7 @@ pub(super) fn line(
 ) -> Option<String> {
     let (mut configured, mut agents) = (String::new(), String::new());
     for (option, value) in set {
-        let (name, text) = (option.name(), |value| {
-            option.text(value).unwrap_or_default()
-        });
+        let (name, text) = (option.name(), |value| option.text(value).unwrap_or_default());
         configured += &format!(" {name}={}", text(baseline.own.get(option)));
         agents += &format!(" {name}={}", text(value));
         // The guest can refuse the change, and the line is written before that is known.
@@ -154,8 +150,7 @@ fn configured_values(is: ConfiguredOptions, notes: &str) -> Vec<(SizeOption, Siz
     // Of several values for one option, the last one counts.
     let own = BTreeMap::from_iter(own.map(|(option, [value, _])| (option, value)));
     let mut noted = is;
-    own.iter()
-        .for_each(|(option, value)| noted.set(*option, *value));
+    own.iter().for_each(|(option, value)| noted.set(*option, *value));
     let gives_no_more = |option: SizeOption| match option {
         SizeOption::Vcpus => noted.cpu_size() <= is.cpu_size(),
         SizeOption::Balloon | SizeOption::Shares => has_no_larger_balloon(&noted, &is),
@@ -163,18 +158,13 @@ fn configured_values(is: ConfiguredOptions, notes: &str) -> Vec<(SizeOption, Siz
             SizeOption::rank(noted.get(option)) <= SizeOption::rank(is.get(option))
         }
     };
-    own.into_iter()
-        .map(|(option, value)| (option, value, gives_no_more(option)))
-        .collect()
+    own.into_iter().map(|(option, value)| (option, value, gives_no_more(option))).collect()
 }
 
 /// Whether `balloon` and `shares` of `noted` give a VM no more than those of `is`. They count only together: `shares`
 /// decides whether `balloon` is the size or the minimum.
 fn has_no_larger_balloon(noted: &ConfiguredOptions, is: &ConfiguredOptions) -> bool {
-    let noted = ConfiguredOptions {
-        memory: is.memory,
-        ..*noted
-    };
+    let noted = ConfiguredOptions { memory: is.memory, ..*noted };
     let least = |of: &ConfiguredOptions| of.balloon_minimum().unwrap_or(of.memory);
     // Without `shares`, Proxmox VE gives a VM the weight 1000.
     let weight = |of: &ConfiguredOptions| of.shares.unwrap_or(1000);
@@ -285,10 +275,7 @@ mod tests {
         // Each copy, and the settings that its owner made: the values that the agent did not set.
         for (copy, own) in [
             (SCALED, OWN),
-            (
-                "vcpus: 4\nballoon: 5000\nshares: 0\n",
-                "vcpus: 4\nballoon: 1024\n",
-            ),
+            ("vcpus: 4\nballoon: 5000\nshares: 0\n", "vcpus: 4\nballoon: 1024\n"),
             ("vcpus: 6\nballoon: 8000\n", "vcpus: 2\nballoon: 8000\n"),
             (OWN, OWN),
         ] {
@@ -330,10 +317,7 @@ mod tests {
     fn a_copy_knows_the_memory_that_its_source_had_without_dimms() {
         let own = VmConfig::parse("cores: 8\nmemory: 2048\n").configured_options();
         let is = config("");
-        let line = notes(
-            "",
-            &Baseline::from_configured_options(own, &is.configured_options()),
-        );
+        let line = notes("", &Baseline::from_configured_options(own, &is.configured_options()));
         assert_eq!(baseline_of_copy(&is, &line).own, own, "{line}");
     }
 
@@ -362,15 +346,9 @@ mod tests {
         let known = baseline_of_copy(&VmConfig::parse(&text), &read_notes(&text).unwrap());
         assert_eq!(known.own, is.configured_options());
         let command = restore_command_from_notes("300".parse().unwrap(), &text);
-        assert_eq!(
-            command.as_deref(),
-            Some("pct set 300 --memory 4096 --cores 4")
-        );
+        assert_eq!(command.as_deref(), Some("pct set 300 --memory 4096 --cores 4"));
         let enlarged = copy("memory: 4096\ncores: 4\n");
-        assert_eq!(
-            restore_command_from_notes("300".parse().unwrap(), &enlarged),
-            None
-        );
+        assert_eq!(restore_command_from_notes("300".parse().unwrap(), &enlarged), None);
     }
 
     #[test]

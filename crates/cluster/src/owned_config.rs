@@ -49,9 +49,8 @@ impl OwnedConfig {
             facts.accept(&text, at);
             facts.baseline
         });
-        let configured = baseline
-            .as_ref()
-            .map_or(config.configured_options(), |baseline| baseline.own);
+        let configured =
+            baseline.as_ref().map_or(config.configured_options(), |baseline| baseline.own);
         Self {
             node: node.clone(),
             vm,
@@ -78,11 +77,7 @@ impl OwnedConfig {
     pub fn limits(&self, files: &impl SharedFiles) -> Result<UserLimits, FilesError> {
         let users = crate::user_settings::read(files, self.vm)?;
         let is_own = users.identity().can_be(self.config.identity());
-        Ok(if is_own {
-            users.limits.valid_at(self.at)
-        } else {
-            UserLimits::default()
-        })
+        Ok(if is_own { users.limits.valid_at(self.at) } else { UserLimits::default() })
     }
 
     /// What `prepare` and `rightsize` have done to the guest.
@@ -110,9 +105,7 @@ impl OwnedConfig {
 
     /// The size option `name`, if the agent set its active value.
     pub fn set_by_agent(&self, name: &str) -> Option<SizeOption> {
-        self.config
-            .differing_from(&self.configured)
-            .find(|option| option.name() == name)
+        self.config.differing_from(&self.configured).find(|option| option.name() == name)
     }
 
     /// The options whose active values differ from the configured ones, including those with a pending value.
@@ -136,11 +129,7 @@ impl OwnedConfig {
         if self.configured.balloon > Some(self.config.memory.min(self.config.next().memory)) {
             return Err(Denied::State(OutcomeCause::Edited));
         }
-        let shares = self
-            .configured
-            .balloon
-            .is_none()
-            .then_some(SizeOption::Shares);
+        let shares = self.configured.balloon.is_none().then_some(SizeOption::Shares);
         let preparation = self.known_preparation(files);
         let may_replace = |option: &SizeOption| {
             !self.config.is_pending(option.name())
@@ -166,16 +155,8 @@ impl OwnedConfig {
         {
             return Err(Denied::State(OutcomeCause::Edited));
         }
-        let without = ConfiguredOptions {
-            balloon: None,
-            ..self.configured
-        };
-        self.write_options(
-            files,
-            &without,
-            [SizeOption::Shares, SizeOption::Balloon],
-            now,
-        )
+        let without = ConfiguredOptions { balloon: None, ..self.configured };
+        self.write_options(files, &without, [SizeOption::Shares, SizeOption::Balloon], now)
     }
 
     /// Writes the configured `vcpus` of a stopped VM in place of the agent's. The caller has held the VM's lock since [`Self::read`].
@@ -212,11 +193,7 @@ impl OwnedConfig {
             return Err(Denied::State(OutcomeCause::Edited));
         }
         let is_configured_size = self.configured.cpu_size() == Some(Cores::whole(count));
-        let active = if is_configured_size {
-            self.configured.vcpus
-        } else {
-            Some(count)
-        };
+        let active = if is_configured_size { self.configured.vcpus } else { Some(count) };
         let at_start = self.config.next_as_configured(&self.configured).vcpus;
 
         let mut facts = match VmFacts::find(files, &self.node, self.vm, &self.text)? {
@@ -231,12 +208,8 @@ impl OwnedConfig {
         };
         let mut edits = facts.accept(&self.text, now);
         edits.retain(|edit| !is_prepared(files, self.vm, edit));
-        let setting = active.map_or(("delete", name.to_owned()), |count| {
-            (name, count.to_string())
-        });
-        facts
-            .baseline
-            .record_intent(&self.config.configured_options(), &[setting], now);
+        let setting = active.map_or(("delete", name.to_owned()), |count| (name, count.to_string()));
+        facts.baseline.record_intent(&self.config.configured_options(), &[setting], now);
         // A pending value ends when the active one equals it.
         if active == at_start {
             facts.baseline.own.vcpus = at_start;
@@ -299,11 +272,7 @@ impl OwnedConfig {
     ) -> Result<(), Denied> {
         let applied = self.apply(files, change, runs)?;
         let has_line = in_notes || sentence::is_in(&self.text);
-        let line = if has_line {
-            applied.line.as_deref()
-        } else {
-            None
-        };
+        let line = if has_line { applied.line.as_deref() } else { None };
         let mut text = sentence::with(&applied.text, line);
         // After a release, the guest may still have a size that it needed, and the line about it in its notes.
         let left = self.agents_options();
@@ -405,9 +374,7 @@ impl OwnedConfig {
     pub fn inherit_limits(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let preparation = self.preparation(files)?;
         // The template can have been deleted.
-        let template = preparation
-            .template()
-            .and_then(|vm| read_record(files, vm).ok());
+        let template = preparation.template().and_then(|vm| read_record(files, vm).ok());
         let Some(mut inherited) = template.and_then(|record| preparation.inherited(&record)) else {
             return Ok(());
         };

@@ -17,10 +17,8 @@ const FILE_BYTES: u64 = 16 << 10;
 /// The pause of the whole cluster. A file that cannot be parsed also counts as a pause.
 pub fn for_cluster(files: &impl SharedFiles) -> Result<Option<Pause>, FilesError> {
     let text = files.read(PAUSE)?;
-    Ok(text.map(|text| Pause {
-        cluster: true,
-        ..parse_pause(&text, "/etc/pve/vm-autoscale/pause")
-    }))
+    Ok(text
+        .map(|text| Pause { cluster: true, ..parse_pause(&text, "/etc/pve/vm-autoscale/pause") }))
 }
 
 pub fn pause_cluster(files: &impl SharedFiles, pause: &Pause) -> Result<(), FilesError> {
@@ -49,10 +47,7 @@ pub fn for_node(layout: &Layout) -> io::Result<Option<Pause>> {
 
 fn in_file(path: &Path) -> io::Result<Option<Pause>> {
     let name = path.display().to_string();
-    let pause = |text: &str| Pause {
-        cluster: false,
-        ..parse_pause(text, &name)
-    };
+    let pause = |text: &str| Pause { cluster: false, ..parse_pause(text, &name) };
     match read_text_up_to(path, FILE_BYTES) {
         Ok(text) => Ok(Some(pause(&text))),
         // A file that is too large also counts as a pause.
@@ -66,10 +61,7 @@ fn in_file(path: &Path) -> io::Result<Option<Pause>> {
 /// The pause that applies to this node: a file that cannot be read also counts as a pause.
 pub fn effective_for_node(layout: &Layout) -> Option<Pause> {
     for_node(layout).unwrap_or_else(|e| {
-        let by = format!(
-            "the unreadable file {} ({e})",
-            layout.pause_file().display()
-        );
+        let by = format!("the unreadable file {} ({e})", layout.pause_file().display());
         Some(assumed_pause(&by))
     })
 }
@@ -98,10 +90,7 @@ pub fn resume_node(layout: &Layout) -> io::Result<bool> {
 
 /// The pause that the agent assumes because of a file. Its `description` is longer than the name of a user.
 fn assumed_pause(description: &str) -> Pause {
-    Pause {
-        by: sanitize(description, REASON_MAX),
-        ..Pause::new("", Moment::default(), "", false)
-    }
+    Pause { by: sanitize(description, REASON_MAX), ..Pause::new("", Moment::default(), "", false) }
 }
 
 fn parse_pause(text: &str, path: &str) -> Pause {
@@ -131,15 +120,9 @@ mod tests {
         );
         pause_node(&layout, &pause).unwrap();
         let seen = for_node(&layout).unwrap().unwrap();
-        assert_eq!(
-            (seen.by.as_str(), seen.reason.as_str()),
-            ("root@pam", "maintenance?[2J")
-        );
+        assert_eq!((seen.by.as_str(), seen.reason.as_str()), ("root@pam", "maintenance?[2J"));
         assert!(resume_node(&layout).unwrap());
-        assert!(
-            !resume_node(&layout).unwrap(),
-            "nothing is left to take back"
-        );
+        assert!(!resume_node(&layout).unwrap(), "nothing is left to take back");
         assert_eq!(for_node(&layout).unwrap(), None);
     }
 
@@ -158,14 +141,7 @@ mod tests {
         std::fs::create_dir_all(layout.data_dir()).unwrap();
         for text in ["", "{\"by\": ", "touched by hand"] {
             std::fs::write(&path, text).unwrap();
-            assert!(
-                for_node(&layout)
-                    .unwrap()
-                    .unwrap()
-                    .by
-                    .contains("pause.json"),
-                "{text:?}"
-            );
+            assert!(for_node(&layout).unwrap().unwrap().by.contains("pause.json"), "{text:?}");
         }
     }
 }

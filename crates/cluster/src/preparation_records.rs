@@ -51,9 +51,7 @@ pub fn damaged_records(files: &impl SharedFiles) -> Vec<(VmId, String)> {
     };
     let with_facts = files.guests(VMS).unwrap_or_default().into_iter();
     let records = vms.filter(is_known).filter_map(damage);
-    records
-        .chain(with_facts.filter_map(damaged_facts))
-        .collect()
+    records.chain(with_facts.filter_map(damaged_facts)).collect()
 }
 
 pub(crate) fn write_record(
@@ -146,19 +144,12 @@ impl Preparations {
                 let guest = OwnedConfig::read(files, node, vm).ok()?;
                 let options = options.unwrap_or(guest.configured);
                 let before = guest.preparation(files).ok()?.before_prepare(&options);
-                Some(Known {
-                    options,
-                    read: at,
-                    before,
-                })
+                Some(Known { options, read: at, before })
             };
             // `doctor` reports a record that cannot be read.
             let known = if is_current { last } else { read().or(last) };
             self.0.extend(known.map(|known| (vm, known)));
         }
-        self.0
-            .iter()
-            .map(|(vm, known)| (*vm, known.before))
-            .collect()
+        self.0.iter().map(|(vm, known)| (*vm, known.before)).collect()
     }
 }

@@ -105,10 +105,7 @@ pub(super) fn for_node(
     for vm in files.guests(&directory())? {
         // The request waits while the configuration is unreadable. The observer reports that.
         let exists = |path: &String| matches!(files.read(path), Ok(Some(_)));
-        if ![config_path(node, vm), container_path(node, vm)]
-            .iter()
-            .any(exists)
-        {
+        if ![config_path(node, vm), container_path(node, vm)].iter().any(exists) {
             continue;
         }
         // The request can have ended since the listing. An unreadable file counts as a request.
@@ -127,11 +124,9 @@ pub(super) fn for_node(
             }
             Ok(request) => request,
             Err(DecodeError::Unknown(_)) => continue,
-            Err(DecodeError::Damaged(_)) => ReleaseRequest {
-                by: Actor::Root,
-                since: Moment::default(),
-                force: false,
-            },
+            Err(DecodeError::Damaged(_)) => {
+                ReleaseRequest { by: Actor::Root, since: Moment::default(), force: false }
+            }
         };
         requests.push((vm, request));
     }

@@ -21,9 +21,5 @@ pub fn mark_released(
     is_released: bool,
 ) -> Result<(), FilesError> {
     let path = released_path(vm);
-    if is_released {
-        files.replace(&path, "{}\n")
-    } else {
-        files.remove(&path).map(drop)
-    }
+    if is_released { files.replace(&path, "{}\n") } else { files.remove(&path).map(drop) }
 }

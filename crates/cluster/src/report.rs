@@ -69,11 +69,7 @@ pub struct AgentReport {
     #[schemars(skip)]
     pub offer: Option<Arc<NodeOffer>>,
     /// The guests that the agent would manage; `None` for rules that this version cannot read.
-    #[serde(
-        default,
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "if_readable"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "if_readable")]
     #[schemars(skip)]
     pub selector: Option<Selector>,
     /// The address bits of the node's CPUs.
@@ -158,9 +154,7 @@ impl AgentReport {
 
     /// Promises a report every two minutes, or at each tick if the `check_interval` is longer.
     pub fn set_interval(&mut self, check_interval: Duration) {
-        let ticks = REPORT_EVERY
-            .as_secs()
-            .div_ceil(check_interval.as_secs().max(1));
+        let ticks = REPORT_EVERY.as_secs().div_ceil(check_interval.as_secs().max(1));
         let every = check_interval.as_secs().max(1).saturating_mul(ticks);
         self.every = u32::try_from(every).unwrap_or(u32::MAX);
     }
@@ -180,13 +174,7 @@ impl AgentReport {
 
     /// The report without the data that only agents read.
     pub(super) fn without_internal_fields(&self) -> Self {
-        Self {
-            spent: Vec::new(),
-            offer: None,
-            selector: None,
-            address_bits: None,
-            ..self.clone()
-        }
+        Self { spent: Vec::new(), offer: None, selector: None, address_bits: None, ..self.clone() }
     }
 
     /// Whether the report differs from `last`. The time does not count, and neither does a new load, resource use or
@@ -240,20 +228,12 @@ pub(super) fn virtio_mem_support(
     address_bits: Option<u32>,
 ) -> Result<Support, FilesError> {
     let reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
-    let others = files
-        .list("nodes")?
-        .into_iter()
-        .filter_map(|name| name.parse::<NodeName>().ok());
+    let others = files.list("nodes")?.into_iter().filter_map(|name| name.parse::<NodeName>().ok());
     let of_others = others
         .filter(|other| other != node)
         .map(|other| reports.get(&other)?.as_ref()?.address_bits);
-    let all = of_others
-        .chain([address_bits])
-        .map(|bits| bits.unwrap_or(USUAL_ADDRESS_BITS));
-    Ok(Support {
-        address_bits: all.min().unwrap_or(USUAL_ADDRESS_BITS),
-        may_change_args: true,
-    })
+    let all = of_others.chain([address_bits]).map(|bits| bits.unwrap_or(USUAL_ADDRESS_BITS));
+    Ok(Support { address_bits: all.min().unwrap_or(USUAL_ADDRESS_BITS), may_change_args: true })
 }
 
 /// A short digest of settings (FNV-1a, 64 bits). It detects differences but gives no protection against manipulation.
@@ -284,10 +264,7 @@ impl Reporter {
             report.needs_publishing(last) || at.saturating_sub(*when) >= last.interval()
         });
         if due {
-            let report = AgentReport {
-                written: now,
-                ..report
-            };
+            let report = AgentReport { written: now, ..report };
             files.replace(&report_path(node), &report.encode()?)?;
             self.written = Some((at, report));
         }
@@ -312,29 +289,17 @@ mod tests {
                 vmid: VmId::try_from(101).unwrap(),
                 uuid: None,
                 is_on_other_node,
-                spent: BudgetUse {
-                    day: since,
-                    month: since,
-                },
+                spent: BudgetUse { day: since, month: since },
             });
             report
         };
         assert!(!with(false, 2).needs_publishing(&with(false, 1)));
         assert!(with(true, 2).needs_publishing(&with(false, 2)));
         assert!(!with(true, 2).needs_publishing(&with(true, 2)));
-        assert!(
-            with(true, 3).needs_publishing(&with(true, 2)),
-            "its last minutes"
-        );
-        assert!(
-            !with(false, 3).needs_publishing(&with(true, 2)),
-            "it has come back"
-        );
+        assert!(with(true, 3).needs_publishing(&with(true, 2)), "its last minutes");
+        assert!(!with(false, 3).needs_publishing(&with(true, 2)), "it has come back");
         let text = serde_json::to_string(&with(true, 1500)).unwrap();
-        assert_eq!(
-            serde_json::from_str::<AgentReport>(&text).unwrap(),
-            with(true, 1500)
-        );
+        assert_eq!(serde_json::from_str::<AgentReport>(&text).unwrap(), with(true, 1500));
         assert!(with(true, 2).without_internal_fields().spent.is_empty());
     }
 
@@ -357,10 +322,8 @@ mod tests {
             report.add_problem(Some(vm), what, why);
             report
         };
-        let with_release = |why: &str| AgentReport {
-            releases: [(vm, why.to_owned())].into(),
-            ..calm.clone()
-        };
+        let with_release =
+            |why: &str| AgentReport { releases: [(vm, why.to_owned())].into(), ..calm.clone() };
         let first = with_problem("at max", "needs 3 GiB");
         assert!(first.needs_publishing(&calm) && calm.needs_publishing(&first));
         assert!(with_problem("killed", "needs 3 GiB").needs_publishing(&first));
@@ -368,10 +331,7 @@ mod tests {
         assert!(with_release("lacks 1 GiB").needs_publishing(&calm));
         assert!(!with_release("lacks 1 GiB").needs_publishing(&with_release("lacks 2 GiB")));
         let report = with_release("lacks 1 GiB");
-        assert_eq!(
-            AgentReport::decode(report.encode().unwrap()).unwrap(),
-            report
-        );
+        assert_eq!(AgentReport::decode(report.encode().unwrap()).unwrap(), report);
     }
 
     #[test]
@@ -379,26 +339,15 @@ mod tests {
         let with = |cores: Option<u32>| {
             let mut report = AgentReport::new("1", Moment::default(), "same".to_owned(), None);
             report.load = cores.map(|cores| {
-                let (need, allocation) = (
-                    Amount::Cpu(Cores::whole(1)),
-                    Amount::Cpu(Cores::whole(cores)),
-                );
-                Load {
-                    guests: 1,
-                    sums: vec![LoadSum { need, allocation }],
-                }
+                let (need, allocation) =
+                    (Amount::Cpu(Cores::whole(1)), Amount::Cpu(Cores::whole(cores)));
+                Load { guests: 1, sums: vec![LoadSum { need, allocation }] }
             });
             report
         };
         assert!(!with(Some(4)).needs_publishing(&with(Some(2))));
-        assert!(
-            with(Some(4)).needs_publishing(&with(None)),
-            "the first load"
-        );
-        let stopped = AgentReport {
-            running: false,
-            ..with(Some(2))
-        };
+        assert!(with(Some(4)).needs_publishing(&with(None)), "the first load");
+        let stopped = AgentReport { running: false, ..with(Some(2)) };
         assert!(stopped.needs_publishing(&with(Some(2))));
     }
 }

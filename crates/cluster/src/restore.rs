@@ -38,9 +38,7 @@ impl SetCommand {
         match self {
             Self::Set(options) => {
                 let options = options.iter();
-                options
-                    .map(|(option, value)| (option.as_str(), value.clone()))
-                    .collect()
+                options.map(|(option, value)| (option.as_str(), value.clone())).collect()
             }
             Self::Delete(option) => vec![("delete", (*option).to_owned())],
         }
@@ -75,9 +73,8 @@ pub fn command(kind: GuestKind, vm: VmId, steps: &[SetCommand]) -> String {
     for step in steps {
         match step {
             SetCommand::Set(options) => {
-                let words = options
-                    .iter()
-                    .map(|(option, value)| format!(" --{option} {}", quoted(value)));
+                let words =
+                    options.iter().map(|(option, value)| format!(" --{option} {}", quoted(value)));
                 line += &words.collect::<String>();
             }
             SetCommand::Delete(option) => deleted.push(*option),
@@ -136,11 +133,7 @@ pub fn steps(
     let too_small = takes_memory(config, baseline) && balloon < floor;
     let mut warnings = Vec::new();
     if too_small {
-        let needed = |(configured, needs)| ReleaseWarning::BalloonNeeded {
-            vm,
-            configured,
-            needs,
-        };
+        let needed = |(configured, needs)| ReleaseWarning::BalloonNeeded { vm, configured, needs };
         warnings.extend(balloon.zip(floor).map(needed));
     } else {
         // A pending `balloon` replaces this one at the next start, and until then the release sets the size in QEMU.
@@ -172,9 +165,7 @@ pub fn takes_memory(config: &VmConfig, baseline: &ConfiguredOptions) -> bool {
     let has = config.balloon.map_or(config.memory, |size| size + plugged);
     baseline.shares == Some(0)
         && baseline.balloon != config.balloon
-        && baseline
-            .balloon
-            .is_some_and(|size| Mib::ZERO < size && size < has)
+        && baseline.balloon.is_some_and(|size| Mib::ZERO < size && size < has)
 }
 
 /// The step that restores the `memory` of a VM. A running guest can refuse to release DIMMs.
@@ -193,11 +184,7 @@ pub fn steps_of_stopped(
     then.memory = baseline.memory;
     let (mut steps, warnings) = steps(vm, &then, baseline, None);
     // Proxmox VE refuses a balloon that is larger than the memory.
-    let place = if baseline.memory > config.memory {
-        0
-    } else {
-        steps.len()
-    };
+    let place = if baseline.memory > config.memory { 0 } else { steps.len() };
     steps.splice(place..place, memory_step(config, baseline));
     (steps, warnings)
 }
@@ -222,10 +209,7 @@ pub fn container_steps(
                 configured: baseline.memory,
                 why: OutcomeCause::MemoryNeeded(floor),
             }),
-            None => steps.push(SetCommand::for_option(
-                SizeOption::Memory,
-                Some(baseline.memory.0),
-            )),
+            None => steps.push(SetCommand::for_option(SizeOption::Memory, Some(baseline.memory.0))),
         }
     }
     // The CPU options are restored whatever the need is. An option that the admin had not set is deleted.
@@ -311,10 +295,7 @@ mod tests {
         assert_eq!(steps, Vec::<String>::new());
         assert!(kept.contains("is not reduced to 1 GiB"));
         assert!(kept.contains("`vm-autoscale release 101` again"), "{kept}");
-        assert_eq!(
-            commands(was, is, Some(Mib(900))).0,
-            ["qm set 101 --balloon 1024"]
-        );
+        assert_eq!(commands(was, is, Some(Mib(900))).0, ["qm set 101 --balloon 1024"]);
     }
 
     #[test]
@@ -343,17 +324,11 @@ mod tests {
             command(GuestKind::Lxc, vm, &back),
             "pct set 200 --memory 2048 --delete cpulimit"
         );
-        let (kept, warnings) = commands(
-            "rootfs: x\nmemory: 1024\n",
-            "rootfs: x\nmemory: 4096\n",
-            Some(Mib(3000)),
-        );
+        let (kept, warnings) =
+            commands("rootfs: x\nmemory: 1024\n", "rootfs: x\nmemory: 4096\n", Some(Mib(3000)));
         assert_eq!(kept, Vec::<String>::new());
         assert!(warnings.contains("memory stays"), "{warnings}");
-        assert!(
-            warnings.contains("`vm-autoscale release 101` again"),
-            "{warnings}"
-        );
+        assert!(warnings.contains("`vm-autoscale release 101` again"), "{warnings}");
     }
 
     #[test]
@@ -377,10 +352,7 @@ mod tests {
 
     #[test]
     fn a_guest_that_needs_more_than_its_configured_size_gets_at_least_that_back() {
-        for (kind, option) in [
-            ("memory: 4096\nshares: 0", "balloon"),
-            ("rootfs: x", "memory"),
-        ] {
+        for (kind, option) in [("memory: 4096\nshares: 0", "balloon"), ("rootfs: x", "memory")] {
             let [was, is] = [2048, 1920].map(|size| format!("{kind}\n{option}: {size}\n"));
             let (steps, warnings) = commands(&was, &is, Some(Mib(2400)));
             assert_eq!(steps, [format!("qm set 101 --{option} 2048")], "{warnings}");

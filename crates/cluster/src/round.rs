@@ -110,11 +110,6 @@ impl View {
 
 impl Arrival {
     pub(super) fn from_facts(vm: VmId, facts: &VmFacts) -> Self {
-        Self {
-            vm,
-            from: facts.owner.clone(),
-            learned: facts.learned(),
-            written: facts.written,
-        }
+        Self { vm, from: facts.owner.clone(), learned: facts.learned(), written: facts.written }
     }
 }

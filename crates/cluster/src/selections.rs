@@ -39,9 +39,7 @@ impl SelectionDifferences {
         for (vm, config) in guests.filter(|(_, config)| !config.template) {
             let guest = datacenter.candidate(vm, config);
             let is_managed = settings.selection(&guest) != Selection::No;
-            let differing = others
-                .iter()
-                .filter(|(_, other)| other.selects(&guest) != is_managed);
+            let differing = others.iter().filter(|(_, other)| other.selects(&guest) != is_managed);
             let mut nodes = differing.map(|(node, _)| node.clone()).peekable();
             if is_managed && nodes.peek().is_some() {
                 found.only_here.push(vm);
@@ -62,11 +60,7 @@ impl SelectionDifferences {
 
 /// The rules of the other nodes. A node that has reported none counts as having only the cluster's file.
 fn other_selectors<N: NotifySection>(layout: &Layout) -> Option<BTreeMap<NodeName, Selector>> {
-    let Members {
-        nodename,
-        mut nodes,
-        ..
-    } = Members::read(layout).ok()?;
+    let Members { nodename, mut nodes, .. } = Members::read(layout).ok()?;
     nodes.remove(&nodename);
     if nodes.is_empty() {
         return Some(BTreeMap::new());
@@ -83,10 +77,7 @@ fn other_selectors<N: NotifySection>(layout: &Layout) -> Option<BTreeMap<NodeNam
         Some(Selector::of(&active.ok()?.loaded.settings))
     };
     let selector = |node: NodeName| {
-        let reported = reports
-            .remove(&node)
-            .flatten()
-            .and_then(|report| report.selector);
+        let reported = reports.remove(&node).flatten().and_then(|report| report.selector);
         Some((node, reported.or_else(shared)?))
     };
     nodes.into_keys().map(selector).collect()

@@ -90,11 +90,7 @@ pub fn active_settings_with<N: NotifySection>(
     let rejected = match known {
         SharedSettings::Text(text) => match over(text.as_deref()) {
             Ok(loaded) => {
-                return Ok(ActiveSettings {
-                    loaded,
-                    rejected: None,
-                    hold: None,
-                });
+                return Ok(ActiveSettings { loaded, rejected: None, hold: None });
             }
             Err(error) => Some(error),
         },
@@ -105,11 +101,7 @@ pub fn active_settings_with<N: NotifySection>(
     if let Some(good) = last_good(&layout.last_good_config())
         && let Ok(loaded) = over(good.text.as_deref())
     {
-        return Ok(ActiveSettings {
-            loaded,
-            rejected,
-            hold: None,
-        });
+        return Ok(ActiveSettings { loaded, rejected, hold: None });
     }
 
     // Last resort: the node's file alone, with all changes paused.
@@ -119,11 +111,7 @@ pub fn active_settings_with<N: NotifySection>(
         SharedSettings::Unread(why) => why,
     };
     let by = format!("vm-autoscale, without a valid /etc/pve/{CONFIG},");
-    Ok(ActiveSettings {
-        loaded,
-        rejected,
-        hold: Some(Pause::new(&by, clock::now(), why, true)),
-    })
+    Ok(ActiveSettings { loaded, rejected, hold: Some(Pause::new(&by, clock::now(), why, true)) })
 }
 
 impl SharedSettings {

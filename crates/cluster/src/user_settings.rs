@@ -85,10 +85,7 @@ pub fn release_user_settings(
     let keep_roots = |settings: &mut UserSettings| {
         settings.hints.retain(|hint| hint.by == Actor::Root);
         settings.limits.cpu.take_if(|limit| limit.by != Actor::Root);
-        settings
-            .limits
-            .memory
-            .take_if(|limit| limit.by != Actor::Root);
+        settings.limits.memory.take_if(|limit| limit.by != Actor::Root);
         settings.requests.clear();
         Ok(())
     };

@@ -47,9 +47,9 @@ impl Marker {
     /// The marker; `None` if it is missing or damaged.
     fn read(files: &impl SharedFiles) -> Result<Option<Self>, FilesError> {
         match files.read_settled(MARKER)?.map(Self::decode) {
-            Some(Err(DecodeError::Unknown(why))) => Err(FilesError::Failed(format!(
-                "/etc/pve/{MARKER} cannot be used: {why}"
-            ))),
+            Some(Err(DecodeError::Unknown(why))) => {
+                Err(FilesError::Failed(format!("/etc/pve/{MARKER} cannot be used: {why}")))
+            }
             marker => Ok(marker.and_then(Result::ok)),
         }
     }
@@ -136,10 +136,11 @@ impl Draft {
         for part in &mut parts {
             part.starved.retain(|it| vms.has(it.guest.vmid));
             part.more_starved.retain(|vm| vms.has(*vm));
-            missing.extend(part.guests.is_none().then(|| MissingNode {
-                node: part.node.clone(),
-                why: NoFigures::NotSampled,
-            }));
+            missing.extend(
+                part.guests
+                    .is_none()
+                    .then(|| MissingNode { node: part.node.clone(), why: NoFigures::NotSampled }),
+            );
         }
         missing.sort_by(|one, other| one.node.cmp(&other.node));
 
@@ -173,10 +174,7 @@ pub struct Sender {
 
 impl Default for Sender {
     fn default() -> Self {
-        Self {
-            lock: Lock::new("weekly"),
-            unwritten: None,
-        }
+        Self { lock: Lock::new("weekly"), unwritten: None }
     }
 }
 

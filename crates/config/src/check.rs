@@ -58,12 +58,7 @@ pub(super) fn conflicts(resolved: &Resolved) -> Vec<Conflict> {
             "memory.max",
             AT_MOST,
         ),
-        (
-            memory.rule.low < memory.rule.high,
-            "memory.low",
-            "memory.high",
-            BELOW,
-        ),
+        (memory.rule.low < memory.rule.high, "memory.low", "memory.high", BELOW),
     ];
     let wrong = pairs.into_iter().filter(|(fine, ..)| !fine);
     let conflict = |(_, small, large, relation)| {
@@ -87,11 +82,7 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { small, large, .. } = self;
         let broken = self.relation[0];
-        write!(
-            f,
-            "{} {} {broken} {} {}",
-            small.key, small.value, large.key, large.value
-        )
+        write!(f, "{} {} {broken} {} {}", small.key, small.value, large.key, large.value)
     }
 }
 
@@ -110,10 +101,7 @@ impl Conflict {
         let layers = [owner, &profile, "profiles.default."];
         let at_fault = |value: &Effective| {
             let window = window_of(value).is_some_and(|window| report.has_fault_in(window));
-            window
-                || layers
-                    .iter()
-                    .any(|layer| report.is_at_fault(layer, &value.key))
+            window || layers.iter().any(|layer| report.is_at_fault(layer, &value.key))
         };
         if at_fault(&self.small) || at_fault(&self.large) {
             return None;
@@ -140,16 +128,12 @@ fn window_of(value: &Effective) -> Option<&str> {
     let rest = path.get(name..)?;
     // Names and keys can have dots.
     let key = format!(".{}", value.key);
-    rest.strip_suffix(key.as_str())
-        .and_then(|window| path.get(..name + window.len()))
+    rest.strip_suffix(key.as_str()).and_then(|window| path.get(..name + window.len()))
 }
 
 /// Reports conflicts as faults, or as warnings if another profile `may_fit` the section of the VM.
 pub(super) fn report(conflicts: &[Conflict], owner: &str, may_fit: bool, report: &Diagnostics) {
-    for (place, path, message) in conflicts
-        .iter()
-        .filter_map(|c| c.locate_fault(owner, report))
-    {
+    for (place, path, message) in conflicts.iter().filter_map(|c| c.locate_fault(owner, report)) {
         let hint = "this section is valid only with another profile: add the key \"profile\"";
         if may_fit {
             report.warn(place, path, message, Some(hint))

@@ -144,11 +144,7 @@ impl Source {
             let mut lines = (1..).zip(lines(&file.text));
             lines.find_map(|(line, words)| {
                 let (before, _) = words.split_once(text)?;
-                Some(Place {
-                    layer: file.layer,
-                    line,
-                    column: before.chars().count() + 1,
-                })
+                Some(Place { layer: file.layer, line, column: before.chars().count() + 1 })
             })
         };
         self.files.iter().find_map(in_file)
@@ -170,11 +166,7 @@ impl Source {
     /// The line of `place`, unless it can contain secrets.
     fn excerpt(&self, place: Place, color: AnsiColor) -> Option<String> {
         let source = self.source_file(place)?;
-        if source
-            .hidden
-            .iter()
-            .any(|lines| lines.contains(&place.line))
-        {
+        if source.hidden.iter().any(|lines| lines.contains(&place.line)) {
             return None;
         }
         let line = lines(&source.text).nth(place.line.checked_sub(1)?)?;
@@ -191,9 +183,7 @@ impl Source {
 
 /// The lines of a text as in YAML, where a single carriage return also ends a line.
 pub(super) fn lines(text: &str) -> impl Iterator<Item = &str> {
-    let ended = ["\r\n", "\n", "\r"]
-        .into_iter()
-        .find_map(|end| text.strip_suffix(end));
+    let ended = ["\r\n", "\n", "\r"].into_iter().find_map(|end| text.strip_suffix(end));
     let lines = ended.unwrap_or(text).split("\r\n");
     lines.flat_map(|part| part.split(['\n', '\r']))
 }

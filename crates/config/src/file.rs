@@ -137,19 +137,13 @@ fn select(mut section: Section<'_>) -> Select {
 }
 
 fn vm(mut section: Section<'_>) -> VmLayer {
-    let vm = VmLayer {
-        profile: section.value("profile"),
-        layer: layer(&mut section),
-    };
+    let vm = VmLayer { profile: section.value("profile"), layer: layer(&mut section) };
     section.finish();
     vm
 }
 
 fn layer(section: &mut Section<'_>) -> Layer {
-    Layer {
-        values: keys::read(section, &keys::VM),
-        windows: windows::read(section),
-    }
+    Layer { values: keys::read(section, &keys::VM), windows: windows::read(section) }
 }
 
 /// A file with all sections except `notify`.

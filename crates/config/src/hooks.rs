@@ -42,12 +42,7 @@ pub(super) fn read(section: Section<'_>) -> Hooks {
         let (Some(secret_file), Some(vm)) = (secret_file, vm) else {
             continue;
         };
-        let value = Hook {
-            secret_file,
-            vm,
-            at_least,
-            lasts,
-        };
+        let value = Hook { secret_file, vm, at_least, lasts };
         hooks.push((name.value.0, Spanned { value, place, path }));
     }
     hooks
@@ -62,9 +57,7 @@ pub(super) fn settings(hooks: &Hooks, trace: &mut Vec<Effective>) -> BTreeMap<St
     });
     trace.extend(effective);
     let hooks = hooks.iter();
-    hooks
-        .map(|(name, written)| (name.clone(), written.value.clone()))
-        .collect()
+    hooks.map(|(name, written)| (name.clone(), written.value.clone())).collect()
 }
 
 /// A hook in the notation of the file.

@@ -181,13 +181,8 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::any("cpu.predict", field!(cpu.rule.predict)).only_for(Adaptive),
         Vm::any("cpu.shrink", field!(cpu.rule.shrink)),
         Vm::any("cpu.method", field!(cpu.method)),
-        Vm::limit(
-            "memory.min",
-            MEMORY,
-            QUARTER,
-            limit!(memory.min, memory_min, bare_memory_min),
-        )
-        .also_in_windows(),
+        Vm::limit("memory.min", MEMORY, QUARTER, limit!(memory.min, memory_min, bare_memory_min))
+            .also_in_windows(),
         Vm::limit(
             "memory.max",
             MEMORY,
@@ -213,18 +208,10 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::with_range("cooldown.up", COOLDOWN, field!(cooldown.up)),
         Vm::with_range("cooldown.down", COOLDOWN, field!(cooldown.down)),
         // These settings apply to both resources: `resolve` copies them to the rule for memory.
-        Vm::with_range(
-            "threshold.tolerance",
-            PERCENTAGE,
-            field!(cpu.rule.damping.tolerance),
-        )
-        .only_for(Threshold),
-        Vm::with_range(
-            "threshold.stabilization.up",
-            STABILIZATION,
-            field!(cpu.rule.damping.up),
-        )
-        .only_for(Threshold),
+        Vm::with_range("threshold.tolerance", PERCENTAGE, field!(cpu.rule.damping.tolerance))
+            .only_for(Threshold),
+        Vm::with_range("threshold.stabilization.up", STABILIZATION, field!(cpu.rule.damping.up))
+            .only_for(Threshold),
         Vm::with_range(
             "threshold.stabilization.down",
             STABILIZATION,
@@ -233,12 +220,8 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         .only_for(Threshold),
         Vm::any("threshold.rate.up", field!(cpu.rule.damping.rate.up)).only_for(Threshold),
         Vm::any("threshold.rate.down", field!(cpu.rule.damping.rate.down)).only_for(Threshold),
-        Vm::with_range(
-            "threshold.rate.period",
-            RATE_PERIOD,
-            field!(cpu.rule.damping.rate.period),
-        )
-        .only_for(Threshold),
+        Vm::with_range("threshold.rate.period", RATE_PERIOD, field!(cpu.rule.damping.rate.period))
+            .only_for(Threshold),
         Vm::any("changes.per_hour", field!(changes.per_hour)),
         Vm::any("changes.per_day", field!(changes.per_day)),
         Vm::any("budget.cpu.per_day", field!(budget.cpu.per_day)),
@@ -318,10 +301,8 @@ fn read_below<S: 'static>(
     let first = |path: &'static str| path.split_once('.').map_or(path, |(first, _)| first);
     // Each group is either one key of this section or all keys of one subsection.
     for same in keys.chunk_by(|(_, one), (_, other)| first(one) == first(other)) {
-        let below: Vec<_> = same
-            .iter()
-            .filter_map(|(key, path)| Some((*key, path.split_once('.')?.1)))
-            .collect();
+        let below: Vec<_> =
+            same.iter().filter_map(|(key, path)| Some((*key, path.split_once('.')?.1))).collect();
         match (same, below.is_empty()) {
             ([(key, path)], true) => {
                 if let Some(value) = (key.read)(section, path) {
@@ -347,25 +328,13 @@ mod tests {
     /// `read_below` relies on this order.
     #[test]
     fn each_key_appears_once_and_beside_the_other_keys_of_its_section() {
-        let names: Vec<&str> = VM
-            .iter()
-            .map(|key| key.name)
-            .chain(NODE.iter().map(|key| key.name))
-            .collect();
-        let sections = names
-            .iter()
-            .map(|name| name.rsplit_once('.').map_or("", |(section, _)| section));
+        let names: Vec<&str> =
+            VM.iter().map(|key| key.name).chain(NODE.iter().map(|key| key.name)).collect();
+        let sections =
+            names.iter().map(|name| name.rsplit_once('.').map_or("", |(section, _)| section));
         let mut runs: Vec<&str> = sections.filter(|section| !section.is_empty()).collect();
         runs.dedup();
-        assert_eq!(
-            runs.len(),
-            runs.iter().collect::<BTreeSet<_>>().len(),
-            "{runs:?}"
-        );
-        assert_eq!(
-            names.len(),
-            names.iter().collect::<BTreeSet<_>>().len(),
-            "{names:?}"
-        );
+        assert_eq!(runs.len(), runs.iter().collect::<BTreeSet<_>>().len(), "{runs:?}");
+        assert_eq!(names.len(), names.iter().collect::<BTreeSet<_>>().len(), "{names:?}");
     }
 }

@@ -54,10 +54,7 @@ impl Ledger {
             });
         }
         for (plan, day, written) in &self.prices {
-            let Prices {
-                core_hour,
-                gib_hour,
-            } = written.value;
+            let Prices { core_hour, gib_hour } = written.value;
             trace.push(Effective {
                 key: format!("ledger.prices.{plan}.{day}"),
                 value: format!("core_hour {core_hour}, gib_hour {gib_hour}"),
@@ -106,9 +103,7 @@ impl Scalar for Price {
         let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));
         let is_number = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
         if !is_number(whole) || !is_number(decimals) {
-            let hint = text
-                .contains(',')
-                .then(|| format!("write {}", text.replace(',', ".")));
+            let hint = text.contains(',').then(|| format!("write {}", text.replace(',', ".")));
             return Err(hint);
         }
         if decimals.len() > 6 {
@@ -117,9 +112,7 @@ impl Scalar for Price {
         let whole: u64 = whole.parse().map_err(|_| None)?;
         let millionths: u64 = format!("{decimals:0<6}").parse().map_err(|_| None)?;
         let price = whole.saturating_mul(1_000_000).saturating_add(millionths);
-        (price <= PRICE_MAX * 1_000_000)
-            .then_some(Self(price))
-            .ok_or(None)
+        (price <= PRICE_MAX * 1_000_000).then_some(Self(price)).ok_or(None)
     }
 
     fn show(&self) -> String {
@@ -139,11 +132,7 @@ impl Scalar for Date {
 
     fn read(text: &str) -> Result<Self, Option<String>> {
         // jiff also accepts a time after the date.
-        if text.len() == 10 {
-            text.parse().map_err(|_| None)
-        } else {
-            Err(None)
-        }
+        if text.len() == 10 { text.parse().map_err(|_| None) } else { Err(None) }
     }
 
     fn show(&self) -> String {
@@ -157,12 +146,9 @@ mod tests {
 
     #[test]
     fn a_price_is_read_exactly_and_bad_numbers_are_refused() {
-        for (text, millionths) in [
-            ("0.012", 12_000),
-            ("3", 3_000_000),
-            ("0.000001", 1),
-            ("10.10", 10_100_000),
-        ] {
+        for (text, millionths) in
+            [("0.012", 12_000), ("3", 3_000_000), ("0.000001", 1), ("10.10", 10_100_000)]
+        {
             assert_eq!(Price::read(text), Ok(Price(millionths)), "{text}");
         }
         for bad in [

@@ -51,15 +51,9 @@ pub fn load<N: NotifySection>(path: &Path) -> Result<ValidConfig<N>, LoadError> 
 pub fn contents(path: &Path) -> Result<Vec<u8>, LoadError> {
     let unreadable = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => LoadError::Missing(path.to_owned()),
-        _ => LoadError::Unreadable {
-            file: path.to_owned(),
-            source,
-        },
+        _ => LoadError::Unreadable { file: path.to_owned(), source },
     };
-    let unfit = |why: &str| LoadError::Unfit {
-        file: path.to_owned(),
-        why: why.to_owned(),
-    };
+    let unfit = |why: &str| LoadError::Unfit { file: path.to_owned(), why: why.to_owned() };
     // Checked before the file is opened, because opening a pipe waits for a writer.
     let what = std::fs::metadata(path).map_err(unreadable)?;
     if !what.is_file() {
@@ -108,19 +102,11 @@ pub fn read_over<N: NotifySection>(
             }));
         }
     };
-    let own = Text {
-        layer: ConfigLayer::Node,
-        file: path,
-        text,
-    };
+    let own = Text { layer: ConfigLayer::Node, file: path, text };
     let Some((file, text)) = cluster else {
         return resolved(&[own]).map_err(LoadError::Invalid);
     };
-    let below = Text {
-        layer: ConfigLayer::Cluster,
-        file,
-        text,
-    };
+    let below = Text { layer: ConfigLayer::Cluster, file, text };
 
     // The cluster's file must be valid alone, before the node's file overrides any of it.
     resolved::<N>(&[below]).map_err(LoadError::Cluster)?;
@@ -130,9 +116,7 @@ pub fn read_over<N: NotifySection>(
 /// The settings of `texts`; the first text overrides the others.
 fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<ValidConfig<N>, Invalid> {
     let report = Diagnostics::new(known_keys::<N>);
-    let trees = texts
-        .iter()
-        .map(|text| parse::tree(text.text, text.layer, &report));
+    let trees = texts.iter().map(|text| parse::tree(text.text, text.layer, &report));
     let root = trees.collect::<Option<Vec<_>>>();
     let mut overridden = Vec::new();
     let merge = |own, below| merge::merge_over::<N>(own, below, &mut overridden);
@@ -153,10 +137,7 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<ValidConfig<N>, Inva
             source: found.source,
         }),
         _ => Err(Invalid {
-            file: texts
-                .first()
-                .map(|text| text.file.to_owned())
-                .unwrap_or_default(),
+            file: texts.first().map(|text| text.file.to_owned()).unwrap_or_default(),
             faults: found.faults,
             source_text: found.source,
         }),
@@ -169,11 +150,7 @@ pub fn not_utf8(bytes: &[u8], error: Utf8Error) -> Fault {
     let line_start = valid.iter().rposition(|b| *b == b'\n').map_or(0, |n| n + 1);
     let line = valid.iter().filter(|b| **b == b'\n').count() + 1;
     let before = String::from_utf8_lossy(&valid[line_start..]);
-    let place = Place {
-        layer: ConfigLayer::Node,
-        line,
-        column: before.chars().count() + 1,
-    };
+    let place = Place { layer: ConfigLayer::Node, line, column: before.chars().count() + 1 };
     Fault::new(place, "", "not UTF-8 text", Some("save the file as UTF-8"))
 }
 

@@ -50,10 +50,7 @@ fn merged<N: NotifySection>(
         all.push(entry);
     }
     all.append(&mut rest);
-    Node {
-        value: Value::Map(all),
-        ..own
-    }
+    Node { value: Value::Map(all), ..own }
 }
 
 fn is_replaced_whole<N: NotifySection>(path: &[&str]) -> bool {

@@ -22,11 +22,7 @@ impl OldTool {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         // The faults are not shown, so the report needs no known keys.
         let report = Diagnostics::new(BTreeMap::new);
-        Self::from_tree(&tree(
-            str::from_utf8(bytes).ok()?,
-            ConfigLayer::Node,
-            &report,
-        )?)
+        Self::from_tree(&tree(str::from_utf8(bytes).ok()?, ConfigLayer::Node, &report)?)
     }
 
     /// The tool that reads the file `root`.
@@ -42,12 +38,9 @@ impl OldTool {
     /// The names, or the beginnings of the names, of the top-level sections that identify the tool's file.
     pub fn sections(self) -> &'static [&'static str] {
         match self {
-            Self::Vms => &[
-                "scaling_thresholds",
-                "scaling_limits",
-                "proxmox_hosts",
-                "virtual_machines",
-            ],
+            Self::Vms => {
+                &["scaling_thresholds", "scaling_limits", "proxmox_hosts", "virtual_machines"]
+            }
             Self::Containers => &["DEFAULT", "TIER_"],
         }
     }

@@ -16,10 +16,7 @@ const MAX_DEPTH: usize = 32;
 /// The maximum length of a key, in characters. The path of each value and fault below a key repeats the key.
 const MAX_KEY: usize = 128;
 /// The most that all aliases together can add. Without it, a small file could need unlimited memory.
-const MAX_COPIES: Size = Size {
-    nodes: 10_000,
-    bytes: SIZE_MAX as usize,
-};
+const MAX_COPIES: Size = Size { nodes: 10_000, bytes: SIZE_MAX as usize };
 
 /// The size of a part of the tree.
 #[derive(Clone, Copy, Default)]
@@ -31,10 +28,7 @@ struct Size {
 
 impl Size {
     fn plus(self, other: Self) -> Self {
-        Self {
-            nodes: self.nodes + other.nodes,
-            bytes: self.bytes + other.bytes,
-        }
+        Self { nodes: self.nodes + other.nodes, bytes: self.bytes + other.bytes }
     }
 
     fn is_within(self, most: Self) -> bool {
@@ -158,11 +152,7 @@ fn document(
         }
     }
     Some(root.unwrap_or(Node {
-        place: Place {
-            layer,
-            line: 1,
-            column: 1,
-        },
+        place: Place { layer, line: 1, column: 1 },
         end: 1,
         value: Value::Null,
     }))
@@ -209,18 +199,12 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
     /// The node that starts with `step`, at this depth.
     fn node(&mut self, step: ParserEvent<'t>, depth: usize) -> Option<Node> {
         let place = step.place;
-        if step
-            .event
-            .tag()
-            .is_some_and(|tag| !tag.is_yaml_core_schema())
-        {
+        if step.event.tag().is_some_and(|tag| !tag.is_yaml_core_schema()) {
             let message = "tags such as !name are not used in this file";
             self.report.fault(place, "", message, None);
         }
-        let begins_block = matches!(
-            step.event,
-            Event::SequenceStart { .. } | Event::MappingStart { .. }
-        );
+        let begins_block =
+            matches!(step.event, Event::SequenceStart { .. } | Event::MappingStart { .. });
         if begins_block && depth >= MAX_DEPTH {
             self.report.fault(place, "", "nested too deeply", None);
             return None;
@@ -228,12 +212,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
 
         let (value, end, anchor) = match step.event {
             Event::Alias { anchor_id, .. } => return self.alias(anchor_id, place, depth),
-            Event::Scalar {
-                value: text,
-                style,
-                anchor_id,
-                ..
-            } => {
+            Event::Scalar { value: text, style, anchor_id, .. } => {
                 let plain = matches!(style, ScalarStyle::Plain { .. });
                 if plain && text.trim_matches(is_special_space) != &*text {
                     // The report adds a hint that names the space.
@@ -312,8 +291,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
                 _ => None,
             });
             if key.is_none() {
-                self.report
-                    .fault(place, "", "expected a plain word as key", None);
+                self.report.fault(place, "", "expected a plain word as key", None);
             }
 
             let step = self.next()?;
@@ -379,9 +357,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         match node.value {
             Value::Map(entries) => merged.extend(entries),
             Value::List(items) => {
-                items
-                    .into_iter()
-                    .for_each(|item| self.merge(item, place, merged));
+                items.into_iter().for_each(|item| self.merge(item, place, merged));
             }
             Value::Null | Value::Scalar(_) => {
                 let message = "<< expects a mapping such as *name";
@@ -393,11 +369,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
 
 /// The parser counts lines from 1 and columns from 0.
 fn place(layer: ConfigLayer, marker: granit_parser::Marker) -> Place {
-    Place {
-        layer,
-        line: marker.line(),
-        column: marker.col() + 1,
-    }
+    Place { layer, line: marker.line(), column: marker.col() + 1 }
 }
 
 /// The message of the parser, which never quotes the text, and a hint about the usual cause.

@@ -21,11 +21,7 @@ impl Scalar for Word {
     }
 
     fn read(text: &str) -> Result<Self, Option<String>> {
-        if text.contains('\0') {
-            Err(None)
-        } else {
-            Ok(Self(text.to_owned()))
-        }
+        if text.contains('\0') { Err(None) } else { Ok(Self(text.to_owned())) }
     }
 
     fn show(&self) -> String {
@@ -59,18 +55,14 @@ impl Scalar for Name {
 
 /// The entry for `policy` in the table of keys.
 pub(super) fn key() -> Key<VmSettings> {
-    let mut key: Key<VmSettings> = Key::any(
-        "policy",
-        (|own| &own.policy, |own, policy| own.policy = policy),
-    );
+    let mut key: Key<VmSettings> =
+        Key::any("policy", (|own| &own.policy, |own, policy| own.policy = policy));
     // `policy` needs its own reader: the value is a name or a section with a command, and sets two fields.
     key.read = Box::new(|section, key| {
         let (kind, command, at) = match section.value_or_section::<Name>(key)? {
-            ValueOrSection::Value(written) => (
-                written.value.0,
-                Argv::default(),
-                (written.place, written.path),
-            ),
+            ValueOrSection::Value(written) => {
+                (written.value.0, Argv::default(), (written.place, written.path))
+            }
             ValueOrSection::Section(child) => {
                 let at = (child.place(), child.path().to_owned());
                 (PolicyKind::Command, program(child)?, at)
@@ -83,10 +75,7 @@ pub(super) fn key() -> Key<VmSettings> {
         };
         let set = move |own: &mut VmSettings| (own.policy, own.command) = (kind, command.clone());
         let (place, path) = at;
-        let value = Assignment {
-            shown,
-            set: Arc::new(set),
-        };
+        let value = Assignment { shown, set: Arc::new(set) };
         Some(Spanned { value, place, path })
     });
     key
@@ -95,13 +84,9 @@ pub(super) fn key() -> Key<VmSettings> {
 /// The program in the section; `None` after a fault.
 fn program(mut section: Section<'_>) -> Option<Argv> {
     let command = section.list::<Word>("command");
-    let words: Vec<String> = (command.into_iter())
-        .flat_map(|list| list.value)
-        .map(|word| word.value.0)
-        .collect();
-    let absolute = words
-        .first()
-        .is_some_and(|program| program.starts_with('/'));
+    let words: Vec<String> =
+        (command.into_iter()).flat_map(|list| list.value).map(|word| word.value.0).collect();
+    let absolute = words.first().is_some_and(|program| program.starts_with('/'));
     if !absolute {
         let message = "expected a list that begins with the absolute path of a program";
         section.fault("command", message);

@@ -150,10 +150,8 @@ impl Provenance {
     ) -> Result<EffectiveVm, NoProfile> {
         let own = self.file.vms.get(&id);
         let written = own.and_then(|vm| vm.profile.as_ref());
-        let profile = written
-            .map(|profile| profile.value.0.as_str())
-            .or(tagged)
-            .unwrap_or(DEFAULT_PROFILE);
+        let profile =
+            written.map(|profile| profile.value.0.as_str()).or(tagged).unwrap_or(DEFAULT_PROFILE);
         if profile != DEFAULT_PROFILE && !self.file.profiles.contains_key(profile) {
             return Err(NoProfile(profile.to_owned()));
         }
@@ -161,11 +159,8 @@ impl Provenance {
             (None, Some(_)) => Origin::Tag,
             _ => origin(written),
         };
-        let mut all = vec![Effective {
-            key: "profile".to_owned(),
-            value: profile.to_owned(),
-            from,
-        }];
+        let mut all =
+            vec![Effective { key: "profile".to_owned(), value: profile.to_owned(), from }];
 
         // Only open windows affect the values, but the schedule also lists the closed ones.
         let layers = layers(&self.file, profile, own.map(|vm| &vm.layer));
@@ -173,17 +168,11 @@ impl Provenance {
         all.extend(without_windows(profile, &windows::opened(&layers, open)).trace);
         let scheduled = |(written, window): (&WindowLayer, Window)| EffectiveWindow {
             open_until: window.open_until(now, &self.zone),
-            from: Origin::File {
-                path: written.path.clone(),
-                place: written.place,
-            },
+            from: Origin::File { path: written.path.clone(), place: written.place },
             window,
         };
         let windows = windows::in_effect(profile, &layers);
         let windows = windows.into_iter().map(scheduled).collect();
-        Ok(EffectiveVm {
-            settings: all,
-            windows,
-        })
+        Ok(EffectiveVm { settings: all, windows })
     }
 }

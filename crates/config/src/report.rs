@@ -64,11 +64,7 @@ pub struct ReadResult {
 impl Diagnostics {
     /// A report for a file with the keys in `schema`.
     pub fn new(schema: fn() -> BTreeMap<String, KeySpec>) -> Self {
-        Self {
-            schema,
-            every_key: OnceCell::new(),
-            findings: RefCell::default(),
-        }
+        Self { schema, every_key: OnceCell::new(), findings: RefCell::default() }
     }
 
     /// A report that collects the keys that are read.
@@ -137,11 +133,7 @@ impl Diagnostics {
         // An unknown key is not shown, because it could be a misplaced secret.
         let mut known = self.every_key().keys();
         let named = known.any(|path| last(path) == key) || key.parse::<u32>().is_ok();
-        let key = if named {
-            format!(" {key:?}")
-        } else {
-            String::new()
-        };
+        let key = if named { format!(" {key:?}") } else { String::new() };
         let message = format!("duplicate key{key}, already on line {first}");
         self.fault(place, "", message, None);
     }
@@ -183,14 +175,8 @@ impl Diagnostics {
 
     /// All findings, in the order of the lines.
     pub fn finish(self, texts: &[Text<'_>]) -> ReadResult {
-        let Findings {
-            mut faults,
-            mut warnings,
-            mut unknown,
-            hidden,
-            broken,
-            ..
-        } = self.findings.take();
+        let Findings { mut faults, mut warnings, mut unknown, hidden, broken, .. } =
+            self.findings.take();
 
         // Turn unknown keys into faults. Only the first `HINTS` of them are compared with the known keys.
         unknown.sort_by_key(|unknown| unknown.place);
@@ -237,11 +223,7 @@ impl Diagnostics {
             }
         };
         let source = Source::new(texts.iter().map(source_file).collect());
-        ReadResult {
-            faults,
-            warnings,
-            source,
-        }
+        ReadResult { faults, warnings, source }
     }
 }
 
@@ -257,10 +239,7 @@ impl Unknown {
             .filter(|keys| !self.is_for_other_type(keys))
             .and_then(|_| nearest(&self.key, self.siblings.iter().copied()));
         let (kind, hint) = match meant {
-            Some(meant) => (
-                FaultKind::MistypedKey,
-                Some(format!("did you mean {meant:?}?")),
-            ),
+            Some(meant) => (FaultKind::MistypedKey, Some(format!("did you mean {meant:?}?"))),
             None => (FaultKind::UnknownKey, keys.map(|keys| self.hint(keys))),
         };
         Fault::new(self.place, &self.path, message, hint.as_deref()).with_kind(kind)
@@ -300,11 +279,7 @@ impl Unknown {
                 parent => format!("this key belongs under {parent:?}"),
             };
         }
-        if self.siblings.is_empty() {
-            "this section has no keys".to_owned()
-        } else {
-            here()
-        }
+        if self.siblings.is_empty() { "this section has no keys".to_owned() } else { here() }
     }
 }
 

@@ -38,9 +38,7 @@ pub(super) fn settings(file: File, report: &Diagnostics) -> (Settings, Provenanc
     let policies = file.policies();
     settings.profiles = profiles(&file, &policies, report);
     let vms = file.vms.iter();
-    settings.vms = vms
-        .map(|(id, vm)| (*id, entry(&file, &policies, (*id, vm), report)))
-        .collect();
+    settings.vms = vms.map(|(id, vm)| (*id, entry(&file, &policies, (*id, vm), report))).collect();
     check::selection(&file, report);
     windows::check(&file, report);
     let zone = settings.zone.clone();
@@ -66,12 +64,7 @@ fn select(
     let vms = list("select.vms", written.vms.as_ref(), Vec::new(), trace);
     let exclude = written.exclude.as_ref();
     let exclude = list("select.exclude", exclude, Vec::new(), trace);
-    Select {
-        tags: tags.into_iter().map(|tag| tag.0).collect(),
-        trust_tags,
-        vms,
-        exclude,
-    }
+    Select { tags: tags.into_iter().map(|tag| tag.0).collect(), trust_tags, vms, exclude }
 }
 
 fn profiles(
@@ -112,19 +105,14 @@ fn entry(
         let name = profile.value.0.as_str();
         let hint = match nearest(name, known.iter().copied()) {
             Some(meant) => format!("did you mean {meant:?}?"),
-            None => format!(
-                "known: {}",
-                Vec::from_iter(known.iter().copied()).join(", ")
-            ),
+            None => format!("known: {}", Vec::from_iter(known.iter().copied()).join(", ")),
         };
         let message = format!("there is no profile {name:?}");
         report.fault(profile.place, &profile.path, message, Some(&hint));
     }
 
     // Resolve the section over each possible profile, but report only for the named or the default profile.
-    let candidates = known
-        .into_iter()
-        .filter(|name| named.is_none_or(|named| named == *name));
+    let candidates = known.into_iter().filter(|name| named.is_none_or(|named| named == *name));
     let all = candidates.map(|name| (name, resolve(file, name, Some(&vm.layer))));
     let all: Vec<_> = all.collect();
     let usable = all.iter().any(|(_, (_, conflicts))| conflicts.is_empty());
@@ -138,25 +126,19 @@ fn entry(
         }
         let settings = match conflicts.first() {
             None => Ok(Box::new(resolved.settings)),
-            Some(conflict) => Err(format!(
-                "the VM's section does not fit the profile {name:?}: {conflict}"
-            )),
+            Some(conflict) => {
+                Err(format!("the VM's section does not fit the profile {name:?}: {conflict}"))
+            }
         };
         by_profile.insert(name.to_owned(), settings);
     }
-    VmEntry {
-        profile: named.map(str::to_owned),
-        by_profile,
-    }
+    VmEntry { profile: named.map(str::to_owned), by_profile }
 }
 
 /// The layers of a VM with the profile `profile`. The first layer has precedence.
 pub(super) fn layers<'a>(file: &'a File, profile: &str, own: Option<&'a Layer>) -> Vec<&'a Layer> {
     let named = (profile != DEFAULT_PROFILE).then(|| file.profiles.get(profile));
-    own.into_iter()
-        .chain(named.flatten())
-        .chain(file.profiles.get(DEFAULT_PROFILE))
-        .collect()
+    own.into_iter().chain(named.flatten()).chain(file.profiles.get(DEFAULT_PROFILE)).collect()
 }
 
 /// The settings of `profile` with those of `own` above them, and their conflicts, also while windows are open.
@@ -178,10 +160,7 @@ fn resolve(file: &File, profile: &str, own: Option<&Layer>) -> (Resolved, Vec<Co
 
 /// The settings of `layers` without their windows.
 pub(super) fn without_windows(profile: &str, layers: &[&Layer]) -> Resolved {
-    let mut settings = VmSettings {
-        profile: profile.to_owned(),
-        ..VmSettings::default()
-    };
+    let mut settings = VmSettings { profile: profile.to_owned(), ..VmSettings::default() };
     let layers: Vec<_> = layers.iter().map(|layer| &layer.values).collect();
     let trace = apply_layers(&keys::VM, &layers, &mut settings);
     settings.memory.rule.damping = settings.cpu.rule.damping;
@@ -204,11 +183,7 @@ fn apply_layers<S: 'static>(
             }
             None => key.built_in.clone(),
         };
-        trace.push(Effective {
-            key: key.name.to_owned(),
-            value,
-            from: origin(written),
-        });
+        trace.push(Effective { key: key.name.to_owned(), value, from: origin(written) });
     }
     trace
 }
@@ -219,9 +194,8 @@ fn list<T: Scalar + Clone>(
     built_in: Vec<T>,
     trace: &mut Vec<Effective>,
 ) -> Vec<T> {
-    let value = written.map_or(built_in, |list| {
-        list.value.iter().map(|item| item.value.clone()).collect()
-    });
+    let value =
+        written.map_or(built_in, |list| list.value.iter().map(|item| item.value.clone()).collect());
     let shown: Vec<_> = value.iter().map(Scalar::show).collect();
     trace.push(Effective {
         key: key.to_owned(),

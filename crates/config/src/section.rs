@@ -256,14 +256,10 @@ impl<'a> Section<'a> {
         placeholder: &str,
     ) -> Option<ValueOrSection<'a, T>> {
         match &node.value {
-            Value::Map(_) => Some(ValueOrSection::Section(self.child(
-                key,
-                placeholder,
-                Some(node),
-            ))),
-            _ => self
-                .scalar(node, self.key_path(key), &T::expected())
-                .map(ValueOrSection::Value),
+            Value::Map(_) => {
+                Some(ValueOrSection::Section(self.child(key, placeholder, Some(node))))
+            }
+            _ => self.scalar(node, self.key_path(key), &T::expected()).map(ValueOrSection::Value),
         }
     }
 
@@ -339,12 +335,8 @@ impl<'a> Section<'a> {
         form: impl FnOnce() -> Form,
     ) -> Option<&'a Node> {
         self.queried_keys.push(key);
-        let spec = || KeySpec {
-            expects: expects(),
-            form: form(),
-        };
-        self.report
-            .register_key(|| path_of(&self.pattern, key), spec);
+        let spec = || KeySpec { expects: expects(), form: form() };
+        self.report.register_key(|| path_of(&self.pattern, key), spec);
         let entry = self.entries.iter().find(|entry| entry.key == key)?;
         Some(&entry.value)
     }
@@ -375,8 +367,7 @@ impl<'a> Section<'a> {
                 let hint = text.contains(':').then_some("add a space after the colon");
                 let message = self.mismatch_message(&format!("expected {expected}"), text);
                 let fault = Fault::new(node.place, &self.path, message, hint);
-                self.report
-                    .add_fault(fault.with_kind(FaultKind::TextForSection));
+                self.report.add_fault(fault.with_kind(FaultKind::TextForSection));
             }
             Some((_, node)) => self.wrong_kind(node, &self.path, expected, None),
         }
@@ -391,16 +382,11 @@ impl<'a> Section<'a> {
             return None;
         };
         match T::read(text) {
-            Ok(value) => Some(Spanned {
-                value,
-                place: node.place,
-                path,
-            }),
+            Ok(value) => Some(Spanned { value, place: node.place, path }),
             Err(hint) => {
                 let message = self.mismatch_message(&format!("expected {expected}"), text);
                 let hint = hint.filter(|_| !self.secret);
-                self.report
-                    .fault(node.place, &path, message, hint.as_deref());
+                self.report.fault(node.place, &path, message, hint.as_deref());
                 None
             }
         }

@@ -189,10 +189,7 @@ impl Scalar for Mib {
         if mib.fract() == 0.0 {
             Ok(Self::from_f64(mib))
         } else {
-            Err(Some(format!(
-                "sizes must be whole mebibytes: write {}MiB",
-                mib.ceil()
-            )))
+            Err(Some(format!("sizes must be whole mebibytes: write {}MiB", mib.ceil())))
         }
     }
 
@@ -232,9 +229,8 @@ impl Scalar for Duration {
     }
 
     fn show(&self) -> String {
-        const PRINTER: SpanPrinter = SpanPrinter::new()
-            .spacing(Spacing::None)
-            .designator(Designator::Compact);
+        const PRINTER: SpanPrinter =
+            SpanPrinter::new().spacing(Spacing::None).designator(Designator::Compact);
         PRINTER.unsigned_duration_to_string(self)
     }
 }
@@ -340,9 +336,7 @@ impl Scalar for VmId {
 
 /// Splits a text into a decimal number below a trillion and its unit, without the spaces between them.
 fn split_unit(text: &str) -> Option<(f64, &str)> {
-    let end = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let number = number.parse().ok().filter(|number| *number < 1e12)?;
     Some((number, unit.trim()))

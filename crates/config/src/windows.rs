@@ -32,13 +32,7 @@ pub(super) struct WindowLayer {
 impl WindowLayer {
     /// The window with its effective settings `sets`.
     pub(super) fn window(&self, sets: Overrides) -> Window {
-        Window {
-            name: self.name.clone(),
-            days: self.days,
-            from: self.from,
-            to: self.to,
-            sets,
-        }
+        Window { name: self.name.clone(), days: self.days, from: self.from, to: self.to, sets }
     }
 
     pub(super) fn is_open(&self, now: Moment, zone: &Zone) -> bool {
@@ -49,13 +43,8 @@ impl WindowLayer {
 
 /// The windows in `section`. A window with faulty times is ignored.
 pub(super) fn read(section: &mut Section<'_>) -> Vec<WindowLayer> {
-    let entries = section
-        .section("schedule")
-        .subsections::<WindowName>("NAME", WINDOWS);
-    entries
-        .into_iter()
-        .filter_map(|(name, section)| window(&name, section))
-        .collect()
+    let entries = section.section("schedule").subsections::<WindowName>("NAME", WINDOWS);
+    entries.into_iter().filter_map(|(name, section)| window(&name, section)).collect()
 }
 
 fn window(name: &Spanned<WindowName>, mut section: Section<'_>) -> Option<WindowLayer> {
@@ -66,30 +55,17 @@ fn window(name: &Spanned<WindowName>, mut section: Section<'_>) -> Option<Window
     let mut values = keys::read_window(&mut section);
 
     // Report all faults of the window before giving up on it.
-    if values
-        .get("policy")
-        .is_some_and(|policy| policy.value.is_command())
-    {
+    if values.get("policy").is_some_and(|policy| policy.value.is_command()) {
         section.fault("policy", "a window can have a policy, but not a program");
         values.remove("policy");
     }
     if from.is_none() {
-        section.fault(
-            "from",
-            "the time at which the window opens is missing: \"08:00\"",
-        );
+        section.fault("from", "the time at which the window opens is missing: \"08:00\"");
     }
     if to.is_none() {
-        section.fault(
-            "to",
-            "the time at which the window closes is missing: \"18:00\"",
-        );
+        section.fault("to", "the time at which the window closes is missing: \"18:00\"");
     }
-    if from
-        .as_ref()
-        .zip(to.as_ref())
-        .is_some_and(|(from, to)| from.value == to.value)
-    {
+    if from.as_ref().zip(to.as_ref()).is_some_and(|(from, to)| from.value == to.value) {
         let message = "the same as \"from\"; a whole day is from \"00:00\" to \"24:00\"";
         section.fault("to", message);
     }
@@ -108,10 +84,7 @@ fn window(name: &Spanned<WindowName>, mut section: Section<'_>) -> Option<Window
         days: days.map_or(Days::ALL, all),
         from: from.value,
         to: to.value,
-        layer: Layer {
-            values,
-            windows: Vec::new(),
-        },
+        layer: Layer { values, windows: Vec::new() },
     })
 }
 
@@ -154,14 +127,8 @@ pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a Win
                 cpu_max: own.relative.cpu_max.filter(|_| from_it("cpu.max")),
                 memory_min: own.relative.memory_min.filter(|_| from_it("memory.min")),
                 memory_max: own.relative.memory_max.filter(|_| from_it("memory.max")),
-                bare_memory_min: own
-                    .relative
-                    .bare_memory_min
-                    .filter(|_| from_it("memory.min")),
-                bare_memory_max: own
-                    .relative
-                    .bare_memory_max
-                    .filter(|_| from_it("memory.max")),
+                bare_memory_min: own.relative.bare_memory_min.filter(|_| from_it("memory.min")),
+                bare_memory_max: own.relative.bare_memory_max.filter(|_| from_it("memory.max")),
             },
         };
         (sets != Overrides::default()).then(|| (window, window.window(sets)))
@@ -173,10 +140,8 @@ pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a Win
 pub(super) fn overlapping_windows<'a>(
     windows: &[(&'a WindowLayer, Window)],
 ) -> BTreeSet<BTreeSet<&'a str>> {
-    let weeks: Vec<_> = windows
-        .iter()
-        .map(|(written, window)| (written.path.as_str(), window.in_week()))
-        .collect();
+    let weeks: Vec<_> =
+        windows.iter().map(|(written, window)| (written.path.as_str(), window.in_week())).collect();
     let parts = weeks.iter().flat_map(|(_, week)| week);
     // The set changes whenever a window opens or closes.
     let changes = parts.flat_map(|(opens, closes)| [*opens, *closes]);
@@ -211,11 +176,7 @@ pub(super) fn check(file: &File, report: &Diagnostics) {
         for (index, window) in layer.windows.iter().enumerate() {
             let values = &window.layer.values;
             if values.is_empty() || window.days == Days::NONE {
-                let message = if values.is_empty() {
-                    "sets nothing"
-                } else {
-                    "is open on no day"
-                };
+                let message = if values.is_empty() { "sets nothing" } else { "is open on no day" };
                 let hint = "add days and one of mode, policy, cpu and memory, or remove the window";
                 report.warn(window.place, &window.path, message, Some(hint));
             }
@@ -238,9 +199,7 @@ pub(super) fn check(file: &File, report: &Diagnostics) {
 fn overlap(one: &WindowLayer, other: &WindowLayer) -> bool {
     let week = |window: &WindowLayer| window.window(Overrides::default()).in_week();
     let (one, other) = (week(one), week(other));
-    let mut pairs = one
-        .iter()
-        .flat_map(|one| other.iter().map(move |other| (one, other)));
+    let mut pairs = one.iter().flat_map(|one| other.iter().map(move |other| (one, other)));
     pairs.any(|((from, to), (opens, closes))| from < closes && opens < to)
 }
 
@@ -319,9 +278,7 @@ impl Scalar for Days {
     }
 }
 
-const DAYS: [&str; 9] = [
-    "mon", "tue", "wed", "thu", "fri", "sat", "sun", "weekdays", "weekend",
-];
+const DAYS: [&str; 9] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun", "weekdays", "weekend"];
 
 /// The keys and values of `sets` in the notation of the file.
 pub fn overrides_text(sets: &Overrides) -> String {
@@ -333,14 +290,8 @@ pub fn overrides_text(sets: &Overrides) -> String {
         key_value_text("policy", sets.policy),
         key_value_text("cpu.min", Bound::join(sets.cpu_min, sets.relative.cpu_min)),
         key_value_text("cpu.max", Bound::join(sets.cpu_max, sets.relative.cpu_max)),
-        key_value_text(
-            "memory.min",
-            Bound::join(sets.memory_min, sets.relative.memory_min),
-        ),
-        key_value_text(
-            "memory.max",
-            Bound::join(sets.memory_max, sets.relative.memory_max),
-        ),
+        key_value_text("memory.min", Bound::join(sets.memory_min, sets.relative.memory_min)),
+        key_value_text("memory.max", Bound::join(sets.memory_max, sets.relative.memory_max)),
     ];
     let sets: Vec<String> = sets.into_iter().flatten().collect();
     sets.join(", ")

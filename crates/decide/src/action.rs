@@ -142,12 +142,7 @@ impl Report {
         let target = grant.step.as_ref().map(|it| it.method.amount(it.to));
         let reason = grant.reason.clone();
         let small_cache = grant.small_cache;
-        let Proposal {
-            standing,
-            measured,
-            need,
-            allowed,
-        } = grant.into_proposal();
+        let Proposal { standing, measured, need, allowed } = grant.into_proposal();
         let (recommended, change) = allowed.recommended.map(|it| *it).unzip();
         self.recommended.extend(change);
         let mut verdict = Verdict {

@@ -29,10 +29,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     learned.note_arrivals(snapshot);
     let by_hand = hold_methods_moved_by_hand(snapshot, learned, settings, now);
     let mut memory = NodeMemory::new(snapshot, &settings.host, learned, now);
-    let pressure = memory
-        .as_ref()
-        .map(NodeMemory::pressure)
-        .unwrap_or_default();
+    let pressure = memory.as_ref().map(NodeMemory::pressure).unwrap_or_default();
 
     // What was measured, what each guest needs, and what it may have.
     let proposals = guest::proposals(snapshot, learned, settings, pressure, now);
@@ -53,13 +50,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         .unwrap_or_default();
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
 
-    vcpus_for_memory::apply(
-        &mut of_cpu,
-        &of_memory,
-        &counts_on.managed,
-        snapshot,
-        learned,
-    );
+    vcpus_for_memory::apply(&mut of_cpu, &of_memory, &counts_on.managed, snapshot, learned);
     cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
     for grant in &mut of_cpu {
         grant.test_before_unplugging();
@@ -82,20 +73,10 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let watched = watched(&guests);
     let safeguards = safeguards(&grants, &guests, &live, known, snapshot, learned, now);
     let is_running_out = known.is_some_and(|memory| memory.pressure().is_running_out);
-    let mut upkeep = upkeep(
-        &grants,
-        &guests,
-        &changes,
-        is_running_out,
-        snapshot,
-        learned,
-        now,
-    );
+    let mut upkeep = upkeep(&grants, &guests, &changes, is_running_out, snapshot, learned, now);
     if snapshot.cluster.pause.is_some() {
         let restore = |vm: &VmId| (*vm, FileUpdate::RestoreBalloon);
-        upkeep
-            .file_updates
-            .extend(safeguards.needs_auto_ballooning.iter().map(restore));
+        upkeep.file_updates.extend(safeguards.needs_auto_ballooning.iter().map(restore));
     }
     let report = Report::new(grants);
     Plan {

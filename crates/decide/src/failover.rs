@@ -42,12 +42,9 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
         let verdict = cluster.takeover(lost, scope, true);
         let at_best = at_best.as_ref().filter(|_| verdict.lacks_mib > Mib::ZERO);
         match at_best.map(|cluster| cluster.takeover(lost, scope, false)) {
-            Some(best) if !best.fails() => Takeover {
-                unknown: true,
-                opt_in: Vec::new(),
-                make_smaller: Vec::new(),
-                ..verdict
-            },
+            Some(best) if !best.fails() => {
+                Takeover { unknown: true, opt_in: Vec::new(), make_smaller: Vec::new(), ..verdict }
+            }
             Some(best) if best.lacks_mib == Mib::ZERO => best,
             _ => verdict,
         }
@@ -64,9 +61,7 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
             Some((guest, _)) if verdict.answer != FailoverAnswer::No => Takeover {
                 answer: FailoverAnswer::No,
                 unknown: true,
-                obstacle: Some(FailoverObstacle::Unchecked {
-                    vmid: Some(guest.id),
-                }),
+                obstacle: Some(FailoverObstacle::Unchecked { vmid: Some(guest.id) }),
                 ..verdict
             },
             _ => verdict,
@@ -93,11 +88,7 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
         nodes,
         spare: spare::spare(&cluster),
         unknown_needs: guests.filter(is_unknown).count(),
-        unknown_containers: facts
-            .guests
-            .iter()
-            .filter(|guest| counts_at_limit(guest))
-            .count(),
+        unknown_containers: facts.guests.iter().filter(|guest| counts_at_limit(guest)).count(),
         not_understood: facts.not_understood.clone(),
         rebalances: facts.rebalances_above.is_some() && facts.scheduler != Scheduler::Basic,
         ..Failover::default()
@@ -114,16 +105,8 @@ fn counts_at_limit(guest: &GuestFacts) -> bool {
 /// Their limits often exceed the node's memory. So if guests fit in this copy but not at the limits, the answer is
 /// unknown, not `no`.
 fn with_present_use(facts: &ClusterFacts) -> Option<ClusterFacts> {
-    let mut facts = facts
-        .guests
-        .iter()
-        .any(counts_at_limit)
-        .then(|| facts.clone())?;
-    for guest in facts
-        .guests
-        .iter_mut()
-        .filter(|guest| counts_at_limit(guest))
-    {
+    let mut facts = facts.guests.iter().any(counts_at_limit).then(|| facts.clone())?;
+    for guest in facts.guests.iter_mut().filter(|guest| counts_at_limit(guest)) {
         guest.peak = guest.occupied;
     }
     Some(facts)
@@ -135,20 +118,13 @@ fn better_crs(facts: &ClusterFacts, losses: &[NodeLoss]) -> Option<String> {
     if facts.scheduler != Scheduler::Basic || !losses.iter().any(lacks) {
         return None;
     }
-    let facts = ClusterFacts {
-        scheduler: Scheduler::Static,
-        ..facts.clone()
-    };
+    let facts = ClusterFacts { scheduler: Scheduler::Static, ..facts.clone() };
     let cluster = Cluster::new(&facts, &[]);
     let helps = losses.iter().enumerate().all(|(lost, before)| {
         let after = cluster.takeover(lost, Scope::Ha, false);
         !after.fails() || (after.lacks_mib == Mib::ZERO && after.obstacle == before.ha.obstacle)
     });
-    helps.then(|| {
-        [&["ha=static".to_owned()], &facts.crs_options[..]]
-            .concat()
-            .join(",")
-    })
+    helps.then(|| [&["ha=static".to_owned()], &facts.crs_options[..]].concat().join(","))
 }
 
 /// The guests of a lost node that need another one.
@@ -177,10 +153,7 @@ impl<'a> Cluster<'a> {
     fn new(facts: &'a ClusterFacts, new_guests: &'a [GuestFacts]) -> Self {
         let index = BTreeMap::from_iter(facts.nodes.iter().map(|node| &node.name).zip(0..));
         let all = facts.guests.iter().chain(new_guests);
-        Self::with_guests(
-            facts,
-            all.filter_map(|guest| Some((guest, *index.get(&guest.node)?))),
-        )
+        Self::with_guests(facts, all.filter_map(|guest| Some((guest, *index.get(&guest.node)?))))
     }
 
     fn with_guests(
@@ -205,11 +178,7 @@ impl<'a> Cluster<'a> {
         Self {
             facts,
             footprints: footprints.collect(),
-            ha_guests: guests
-                .iter()
-                .flatten()
-                .filter(|guest| guest.ha.is_some())
-                .count(),
+            ha_guests: guests.iter().flatten().filter(|guest| guest.ha.is_some()).count(),
             guests,
             idle,
             ha_nodes,
@@ -226,10 +195,7 @@ impl<'a> Cluster<'a> {
             .flat_map(|(all, node)| all.iter().map(move |guest| (*guest, node)));
         let running =
             running.map(|(it, node)| (it, if moved.contains(&it.id) { to } else { node }));
-        Some(Self::with_guests(
-            self.facts,
-            running.chain(self.idle.iter().copied()),
-        ))
+        Some(Self::with_guests(self.facts, running.chain(self.idle.iter().copied())))
     }
 
     /// The nodes that can get guests if `lost` fails.
@@ -252,11 +218,9 @@ impl<'a> Cluster<'a> {
     fn takeover(&self, lost: usize, scope: Scope, advises: bool) -> Takeover {
         let homeless = self.homeless(lost, scope);
         let verdict = match self.obstacle(lost, scope, &homeless) {
-            _ if !self.facts.not_understood.is_empty() => Takeover {
-                answer: FailoverAnswer::No,
-                unknown: true,
-                ..Takeover::default()
-            },
+            _ if !self.facts.not_understood.is_empty() => {
+                Takeover { answer: FailoverAnswer::No, unknown: true, ..Takeover::default() }
+            }
             Some(obstacle) => Takeover {
                 answer: FailoverAnswer::No,
                 obstacle: Some(obstacle),
@@ -267,9 +231,8 @@ impl<'a> Cluster<'a> {
                     let placement = Placement::by_scheduler(cluster, lost, &homeless, counted);
                     cluster.judge_with_rest(placement, &homeless, advises)
                 };
-                let rebalanced = self
-                    .rebalanced(lost)
-                    .map(|cluster| judge(&cluster, Counted::AllGuests));
+                let rebalanced =
+                    self.rebalanced(lost).map(|cluster| judge(&cluster, Counted::AllGuests));
                 let as_now = self.countings().iter().map(|counted| judge(self, *counted));
                 let as_now = as_now.reduce(worse).unwrap_or_default();
                 // The rebalancing migration can come before or after the recovery, so the worse answer counts. If both
@@ -330,15 +293,11 @@ impl<'a> Cluster<'a> {
         if homeless.iter().all(|(guest, _)| guest.ha.is_some()) {
             return self.judge(&placement, advises);
         }
-        let in_full = placement
-            .clone()
-            .with_rest(self, homeless, |footprint| footprint.size);
+        let in_full = placement.clone().with_rest(self, homeless, |footprint| footprint.size);
         let verdict = self.judge(&in_full, false);
         match verdict.answer {
-            FailoverAnswer::No => self.judge(
-                &placement.with_rest(self, homeless, |footprint| footprint.least),
-                advises,
-            ),
+            FailoverAnswer::No => self
+                .judge(&placement.with_rest(self, homeless, |footprint| footprint.least), advises),
             _ => verdict,
         }
     }
@@ -358,10 +317,7 @@ impl<'a> Cluster<'a> {
             };
             verdict.placement.push(Arrivals {
                 node: node.name.clone(),
-                guests: arrivals
-                    .iter()
-                    .map(|footprint| footprint.guest.id)
-                    .collect(),
+                guests: arrivals.iter().map(|footprint| footprint.guest.id).collect(),
             });
             let fit = fit::fit(size.for_guests, &self.footprints[at], arrivals);
             verdict.answer = verdict.answer.max(fit.answer);
@@ -374,12 +330,7 @@ impl<'a> Cluster<'a> {
                 verdict.obstacle.get_or_insert(FailoverObstacle::TooFast);
             }
             if advises {
-                fit::advise(
-                    size.for_guests,
-                    &self.footprints[at],
-                    arrivals,
-                    &mut verdict,
-                );
+                fit::advise(size.for_guests, &self.footprints[at], arrivals, &mut verdict);
             }
         }
         if verdict.obstacle.is_some() {
@@ -398,10 +349,9 @@ fn worse(one: Takeover, other: Takeover) -> Takeover {
     } else {
         (other, one)
     };
-    for (all, more) in [
-        (&mut worse.opt_in, better.opt_in),
-        (&mut worse.make_smaller, better.make_smaller),
-    ] {
+    for (all, more) in
+        [(&mut worse.opt_in, better.opt_in), (&mut worse.make_smaller, better.make_smaller)]
+    {
         all.extend(more);
         all.sort();
         all.dedup();

@@ -71,9 +71,7 @@ pub(super) fn fresh_value<T: Clone>(
 ) -> Result<T, Missing> {
     match reading {
         Reading::Known { value, at, .. } if now.since(*at) <= oldest => Ok(value.clone()),
-        Reading::Known { at, .. } => Err(Missing::Stale {
-            seconds: now.since(*at).as_secs(),
-        }),
+        Reading::Known { at, .. } => Err(Missing::Stale { seconds: now.since(*at).as_secs() }),
         Reading::Unknown(why) => Err(Missing::Text(why.clone())),
     }
 }
@@ -81,9 +79,7 @@ pub(super) fn fresh_value<T: Clone>(
 /// The reason why `resource` of the VM cannot be managed now: the VM is on another node, not running, a template or unreadable.
 pub(super) fn unmanageable(vm: &VmView, resource: Resource, snapshot: &Snapshot) -> Option<Reason> {
     if vm.owner != snapshot.node {
-        return Some(Reason::OtherNode {
-            node: vm.owner.clone(),
-        });
+        return Some(Reason::OtherNode { node: vm.owner.clone() });
     }
     if vm.template {
         return Some(Reason::Template);
@@ -102,9 +98,7 @@ pub(super) fn unmanageable(vm: &VmView, resource: Resource, snapshot: &Snapshot)
     match &vm.power {
         Power::Running => None,
         Power::Stopped => Some(Reason::NotRunning),
-        Power::Suspended(state) => Some(Reason::NotExecuting {
-            state: state.clone(),
-        }),
+        Power::Suspended(state) => Some(Reason::NotExecuting { state: state.clone() }),
         Power::Unknown(why) => Some(Reason::Unreadable { why: why.clone() }),
     }
 }
@@ -118,15 +112,11 @@ pub(super) fn blocked(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
         Reading::Known { value: true, .. } => {}
         Reading::Known { value: false, .. } => return Some(Reason::NoQuorum),
         Reading::Unknown(why) => {
-            return Some(Reason::Unmeasured {
-                why: Missing::Quorum(why.clone()),
-            });
+            return Some(Reason::Unmeasured { why: Missing::Quorum(why.clone()) });
         }
     }
     if let Some(pause) = &snapshot.cluster.pause {
-        return Some(Reason::Paused {
-            by: pause.by.clone(),
-        });
+        return Some(Reason::Paused { by: pause.by.clone() });
     }
     Some(match vm.hold.clone()? {
         Hold::Ha { state } => Reason::HighAvailability { state },
@@ -138,9 +128,7 @@ pub(super) fn blocked(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
 /// The least memory that a shrink leaves to a guest. An error says why memory must not be taken.
 pub(super) fn memory_floor(vm: &VmView, need: &MemoryNeed) -> Result<Mib, Reason> {
     if need.includes_cache {
-        return Err(Reason::Unmeasured {
-            why: Missing::PageCache,
-        });
+        return Err(Reason::Unmeasured { why: Missing::PageCache });
     }
     if has_pressure(vm, need) {
         return Err(Reason::UnderMemoryPressure {

@@ -52,7 +52,5 @@ pub(crate) fn position(vm: &VmView, method: Method) -> Option<Amount> {
 
 /// Whether a running VM has just started or migrated in.
 pub(crate) fn is_starting(vm: &VmView) -> bool {
-    vm.uptime
-        .get()
-        .is_some_and(|uptime| RunPhase::of(None, uptime, || true) == RunPhase::Starting)
+    vm.uptime.get().is_some_and(|uptime| RunPhase::of(None, uptime, || true) == RunPhase::Starting)
 }

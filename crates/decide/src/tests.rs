@@ -84,12 +84,7 @@ impl Harness {
 
     fn tick(&mut self) -> Plan {
         self.snapshot = with_methods(self.snapshot.clone());
-        let plan = plan(
-            &self.snapshot,
-            &mut self.learned,
-            &self.settings,
-            self.snapshot.at,
-        );
+        let plan = plan(&self.snapshot, &mut self.learned, &self.settings, self.snapshot.at);
         self.snapshot.cluster.by_hand.clear();
         plan
     }
@@ -160,13 +155,8 @@ impl Harness {
 
     fn reason(&mut self, id: u32, resource: Resource) -> Reason {
         let plan = self.tick();
-        let found = plan
-            .verdicts
-            .into_iter()
-            .find(|v| v.vm.get() == id && v.resource == resource);
-        found
-            .expect("a verdict for every managed VM and resource")
-            .reason
+        let found = plan.verdicts.into_iter().find(|v| v.vm.get() == id && v.resource == resource);
+        found.expect("a verdict for every managed VM and resource").reason
     }
 }
 
@@ -178,10 +168,7 @@ fn above_its_configured_size(mut vm: VmView) -> VmView {
 
 /// The usage of a VM that uses its two cores while threads wait for one more. With headroom, it needs four cores.
 fn wants_four() -> Reading<CpuUsage> {
-    cpu_usage(2.0).map(|usage| CpuUsage {
-        waiting: Some(Cores::whole(1)),
-        ..usage
-    })
+    cpu_usage(2.0).map(|usage| CpuUsage { waiting: Some(Cores::whole(1)), ..usage })
 }
 
 #[test]
@@ -243,19 +230,11 @@ fn a_reading_that_is_evaluated_twice_counts_once() {
 #[test]
 fn vcpus_that_leave_one_by_one_and_come_back_are_one_reversal() {
     let mut harness = Harness::with_vms([vm(101)]);
-    let change = RunningChange {
-        method: Method::Vcpus,
-        from: Amount::vcpus(8),
-        to: Amount::vcpus(4),
-    };
-    for (vcpus, running_changes) in [
-        (8, None),
-        (7, Some(change)),
-        (6, Some(change)),
-        (4, None),
-        (6, None),
-        (8, None),
-    ] {
+    let change =
+        RunningChange { method: Method::Vcpus, from: Amount::vcpus(8), to: Amount::vcpus(4) };
+    for (vcpus, running_changes) in
+        [(8, None), (7, Some(change)), (6, Some(change)), (4, None), (6, None), (8, None)]
+    {
         let at = harness.snapshot.at;
         harness.vm(101).cpu.vcpus = Reading::known(vcpus, at, Source::Qemu);
         // The VM is full from the end of the shrink on.
@@ -314,11 +293,7 @@ fn memory_never_shrinks_below_what_the_guest_needs() {
 fn a_lone_peak_is_given_back_whole_also_by_a_balloon_that_goes_in_steps() {
     let mut harness = Harness::with_vms([vm(101)]);
     let minutes = |minutes: u64| 0..minutes * 60 / TICK.as_secs();
-    for (minutes, need) in [
-        (minutes(90), 2000),
-        (minutes(2), 12_000),
-        (minutes(300), 2000),
-    ] {
+    for (minutes, need) in [(minutes(90), 2000), (minutes(2), 12_000), (minutes(300), 2000)] {
         for _ in minutes {
             let at = harness.snapshot.at;
             let held = harness.vm(101).memory.balloon.actual.get().unwrap();
@@ -362,9 +337,7 @@ fn without_hotplug_the_cpu_limit_moves_in_tenths() {
     let mut harness = Harness::with_vms([fixed]);
     let settings = harness.profile();
     settings.cpu.method = CpuMethod::Cpulimit;
-    let change = (0..1000)
-        .find_map(|_| harness.step().changes.pop())
-        .unwrap();
+    let change = (0..1000).find_map(|_| harness.step().changes.pop()).unwrap();
     assert_eq!(
         (change.method, change.to),
         // 1.45 cores with 25 % headroom, plus the reserve for QEMU's own threads.
@@ -372,8 +345,5 @@ fn without_hotplug_the_cpu_limit_moves_in_tenths() {
     );
     let settings = harness.profile();
     settings.cpu.method = CpuMethod::Vcpus;
-    assert!(matches!(
-        harness.reason(101, Resource::Cpu),
-        Reason::NoMethod { .. }
-    ));
+    assert!(matches!(harness.reason(101, Resource::Cpu), Reason::NoMethod { .. }));
 }

@@ -66,10 +66,7 @@ pub struct Line {
 
 /// serde also gives the keys of a flattened [`Total`] to the next flattened field.
 fn keys_beside_total<'de, D: Deserializer<'de>>(keys: D) -> Result<Map<String, Value>, D::Error> {
-    let total = json!(Total {
-        unmanaged: 1,
-        ..Total::default()
-    });
+    let total = json!(Total { unmanaged: 1, ..Total::default() });
     let mut keys = Map::deserialize(keys)?;
     keys.retain(|key, _| total.get(key).is_none());
     Ok(keys)
@@ -163,17 +160,9 @@ impl Reader {
         rows.retain(|row| tomorrow.is_none_or(|tomorrow| row.t < tomorrow));
 
         // A segment counts in the period in which it starts. The interruption after it can span several periods.
-        let mut lines = Lines {
-            node: &node,
-            days: &days,
-            last,
-            sums: BTreeMap::new(),
-        };
+        let mut lines = Lines { node: &node, days: &days, last, sums: BTreeMap::new() };
         for (index, row) in rows.iter().enumerate() {
-            if let Some(at) = periods
-                .iter()
-                .position(|(from, to)| (*from..*to).contains(&row.t))
-            {
+            if let Some(at) = periods.iter().position(|(from, to)| (*from..*to).contains(&row.t)) {
                 lines.add(row, at, row.sums(prices, zone));
             }
             let next = rows.get(index + 1).filter(|next| next.guest == row.guest);
@@ -192,11 +181,8 @@ impl Reader {
             damaged: self.damaged_predecessor(),
         });
         let opts_in = |tag: &&String| {
-            let mut rests = settings
-                .select
-                .tags
-                .iter()
-                .filter_map(|own| tag.strip_prefix(own.as_str()));
+            let mut rests =
+                settings.select.tags.iter().filter_map(|own| tag.strip_prefix(own.as_str()));
             rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
         };
         let mut ledger = Ledger {
@@ -264,10 +250,7 @@ impl Reader {
         })?;
         let mut rows = rows.collect::<rusqlite::Result<Vec<Row>>>()?;
         for of_guest in rows.chunk_by_mut(|one, next| one.guest == next.guest) {
-            for row in of_guest
-                .iter_mut()
-                .skip_while(|row| row.plan == NOT_MANAGED)
-            {
+            for row in of_guest.iter_mut().skip_while(|row| row.plan == NOT_MANAGED) {
                 row.was_managed = row.plan == NOT_MANAGED;
             }
         }
@@ -304,9 +287,7 @@ impl Lines<'_> {
                 labels_recorded: true,
                 unknown_keys: Map::new(),
                 from: self.days[at],
-                to: next
-                    .and_then(|next| next.yesterday().ok())
-                    .unwrap_or(self.last),
+                to: next.and_then(|next| next.yesterday().ok()).unwrap_or(self.last),
                 total: Total::default(),
             };
             (line, Sums::NONE)
@@ -324,10 +305,7 @@ impl Lines<'_> {
         for (at, (start, end)) in periods.iter().enumerate() {
             let unseen = to.min(*end) - from.max(*start);
             if unseen > 0 {
-                let sums = Sums {
-                    unseen,
-                    ..Sums::NONE
-                };
+                let sums = Sums { unseen, ..Sums::NONE };
                 self.add(row, at, sums);
             }
         }
@@ -335,10 +313,7 @@ impl Lines<'_> {
 
     /// Rounds the lines, and drops those without time.
     fn close(self) -> Vec<Line> {
-        self.sums
-            .into_values()
-            .filter_map(|(line, sums)| sums.close(line))
-            .collect()
+        self.sums.into_values().filter_map(|(line, sums)| sums.close(line)).collect()
     }
 }
 
@@ -347,10 +322,7 @@ impl Lines<'_> {
 fn periods(days: &[Date], last: Date, zone: &Zone) -> Option<Vec<(i64, i64)>> {
     let start = |day: Date| Some(zone.start_of(day)?.as_millis());
     let ends = days.iter().skip(1).copied().chain([last.tomorrow().ok()?]);
-    days.iter()
-        .zip(ends)
-        .map(|(day, end)| Some((start(*day)?, start(end)?)))
-        .collect()
+    days.iter().zip(ends).map(|(day, end)| Some((start(*day)?, start(end)?))).collect()
 }
 
 /// The longest time between two writes of an open segment. If the last write is older, the agent does not run.
@@ -378,53 +350,27 @@ impl Row {
 
     fn sums(&self, prices: &LedgerSettings, zone: &Zone) -> Sums {
         if self.plan == NOT_MANAGED {
-            return Sums {
-                unmanaged: self.ms,
-                ..Sums::NONE
-            };
+            return Sums { unmanaged: self.ms, ..Sums::NONE };
         }
         let [(cpu_ms, core_us), (mem_ms, mib_ms)] = self.charges;
         let day = zone.date(Moment::from_millis(self.t));
         let of_plan = prices.plan_prices(&self.plan);
         // The latest price that starts on or before the day of the segment applies.
-        let price = of_plan
-            .zip(day)
-            .and_then(|(prices, day)| prices.range(..=day).next_back());
-        let cost = price.map(
-            |(
-                _,
-                Prices {
-                    core_hour,
-                    gib_hour,
-                },
-            )| {
-                // The factors bring both terms to one unit without a division; see `COST`.
-                i128::from(core_us) * i128::from(core_hour.0) * 1024
-                    + i128::from(mib_ms) * i128::from(gib_hour.0) * 1000
-            },
-        );
+        let price = of_plan.zip(day).and_then(|(prices, day)| prices.range(..=day).next_back());
+        let cost = price.map(|(_, Prices { core_hour, gib_hour })| {
+            // The factors bring both terms to one unit without a division; see `COST`.
+            i128::from(core_us) * i128::from(core_hour.0) * 1024
+                + i128::from(mib_ms) * i128::from(gib_hour.0) * 1000
+        });
         // The resource that was known for the shorter time determines how much of the segment counts as seen.
         let known = cpu_ms.min(mem_ms);
-        Sums {
-            core_us,
-            mib_ms,
-            ms: known,
-            unseen: self.ms - known,
-            unmanaged: 0,
-            cost,
-        }
+        Sums { core_us, mib_ms, ms: known, unseen: self.ms - known, unmanaged: 0, cost }
     }
 }
 
 impl Sums {
-    const NONE: Self = Self {
-        core_us: 0,
-        mib_ms: 0,
-        ms: 0,
-        unseen: 0,
-        unmanaged: 0,
-        cost: Some(0),
-    };
+    const NONE: Self =
+        Self { core_us: 0, mib_ms: 0, ms: 0, unseen: 0, unmanaged: 0, cost: Some(0) };
 
     fn add(&mut self, other: Self) {
         self.core_us += other.core_us;
@@ -439,10 +385,7 @@ impl Sums {
     fn close(self, line: Line) -> Option<Line> {
         let thousandth = |sum: i64| (sum + 500) / 1000;
         let total = Total {
-            used: Consumption {
-                core_ms: thousandth(self.core_us),
-                mib_s: thousandth(self.mib_ms),
-            },
+            used: Consumption { core_ms: thousandth(self.core_us), mib_s: thousandth(self.mib_ms) },
             seconds: thousandth(self.ms),
             unseen: thousandth(self.unseen),
             unmanaged: thousandth(self.unmanaged),
@@ -466,10 +409,7 @@ fn rounded(cost: i128) -> Money {
 
 impl Total {
     fn of<'a>(lines: impl IntoIterator<Item = &'a Line>) -> Self {
-        let mut total = Self {
-            cost: Some(Money(0)),
-            ..Self::default()
-        };
+        let mut total = Self { cost: Some(Money(0)), ..Self::default() };
         lines.into_iter().for_each(|line| total.add(&line.total));
         total
     }

@@ -38,10 +38,7 @@ impl From<Candidate<'_>> for Labels {
         let mut tags = guest.tags.to_vec();
         tags.sort();
         tags.dedup();
-        Self {
-            pool: guest.member.pool,
-            tags,
-        }
+        Self { pool: guest.member.pool, tags }
     }
 }
 
@@ -59,12 +56,7 @@ pub(super) struct RunningVm {
 impl RunningVm {
     /// A guest of which only the time is recorded.
     pub(super) fn not_managed(guest: Guest, labels: Labels) -> Self {
-        Self {
-            guest,
-            plan: NOT_MANAGED.to_owned(),
-            labels,
-            allocations: [None; 2],
-        }
+        Self { guest, plan: NOT_MANAGED.to_owned(), labels, allocations: [None; 2] }
     }
 }
 
@@ -143,8 +135,7 @@ impl Meter {
         let Some(before) = before.filter(|b| (0..=longest).contains(&(now.steady - b.steady)))
         else {
             // These segments stay open, because an interruption follows.
-            self.ended
-                .extend(running.into_values().map(|(_, segment)| segment));
+            self.ended.extend(running.into_values().map(|(_, segment)| segment));
             self.running = seen.into_iter().map(|vm| begin(vm, now)).collect();
             self.appeared |= !self.running.is_empty();
             return;
@@ -155,13 +146,7 @@ impl Meter {
         let is_set = (now.wall - before.wall - passed).abs() > SET;
         let midnight = next_midnight(before.wall, zone);
         let midnight = midnight.filter(|midnight| !is_set && *midnight <= now.wall);
-        let interval = Interval {
-            before,
-            now,
-            is_set,
-            midnight,
-            changed: &changed,
-        };
+        let interval = Interval { before, now, is_set, midnight, changed: &changed };
 
         for new in seen {
             let vm = new.guest.vmid;
@@ -181,8 +166,7 @@ impl Meter {
         }
 
         // The other VMs were stopped, or moved to another node.
-        self.ended
-            .extend(running.into_values().map(|(_, segment)| closed(segment)));
+        self.ended.extend(running.into_values().map(|(_, segment)| closed(segment)));
     }
 
     /// Adds `interval` to the segment of a VM that ran at both readings, as `old` and as `new`.
@@ -192,21 +176,11 @@ impl Meter {
         (old, mut segment): (RunningVm, Segment),
         new: RunningVm,
     ) {
-        let Interval {
-            before,
-            now,
-            is_set,
-            midnight,
-            changed,
-        } = *interval;
+        let Interval { before, now, is_set, midnight, changed } = *interval;
         let vm = new.guest.vmid;
         let step = ReadingInterval {
             old: old.allocations,
-            new: if new.plan == NOT_MANAGED {
-                old.allocations
-            } else {
-                new.allocations
-            },
+            new: if new.plan == NOT_MANAGED { old.allocations } else { new.allocations },
             changed: Resource::ALL.map(|of| changed.get(&(vm, of)).copied()),
             from: before.steady,
             to: now.steady,
@@ -217,10 +191,7 @@ impl Meter {
         if let Some(midnight) = midnight {
             let at = (now.steady - (now.wall - midnight)).clamp(step.from, step.to);
             step.add_to(&mut segment, from, at);
-            let begin = ClockTimes {
-                steady: at,
-                wall: midnight,
-            };
+            let begin = ClockTimes { steady: at, wall: midnight };
             let next = Segment::new(&old, begin);
             self.ended.push(closed(mem::replace(&mut segment, next)));
             from = at;
@@ -314,10 +285,7 @@ fn begin(seen: RunningVm, at: ClockTimes) -> (VmId, (RunningVm, Segment)) {
 }
 
 fn closed(segment: Segment) -> Segment {
-    Segment {
-        open: false,
-        ..segment
-    }
+    Segment { open: false, ..segment }
 }
 
 /// The first midnight after `wall`.

@@ -94,18 +94,11 @@ impl Reader {
         now: Moment,
     ) -> Result<[Option<(Moment, f64)>; 2], HistoryError> {
         let changes = self.limits(vm, seconds(now) + 1)?;
-        Ok(
-            [(Resource::Cpu, 1), (Resource::Memory, 3)].map(|(resource, index)| {
-                let most = changes.last()?.1[index]?;
-                let kept = changes.iter().rev();
-                let (since, _) = kept
-                    .take_while(|(_, limits)| limits[index] >= Some(most))
-                    .last()?;
-                Some((
-                    Moment::from_millis(since * 1000),
-                    in_units(resource, most as f64),
-                ))
-            }),
-        )
+        Ok([(Resource::Cpu, 1), (Resource::Memory, 3)].map(|(resource, index)| {
+            let most = changes.last()?.1[index]?;
+            let kept = changes.iter().rev();
+            let (since, _) = kept.take_while(|(_, limits)| limits[index] >= Some(most)).last()?;
+            Some((Moment::from_millis(since * 1000), in_units(resource, most as f64)))
+        }))
     }
 }

@@ -72,50 +72,20 @@ mod tests {
     fn neither_a_stopped_nor_an_unmeasured_guest_looks_like_a_gain() {
         let dir = tempfile::tempdir().unwrap();
         let (path, t) = (dir.path().join(crate::FILE), 400_000 * 3600);
-        let known = Usage {
-            seconds: 60,
-            need: 60 * 1000,
-            busy: 1000,
-            peak: 1000,
-            has: 60 * 2000,
-        };
+        let known = Usage { seconds: 60, need: 60 * 1000, busy: 1000, peak: 1000, has: 60 * 2000 };
         let unknown = Usage::default();
-        let guests = [
-            (101, known, known),
-            (102, known, unknown),
-            (103, unknown, unknown),
-        ];
+        let guests = [(101, known, known), (102, known, unknown), (103, unknown, unknown)];
         let rows = guests.map(|(vm, cpu, memory): (u32, _, _)| {
-            let guest = Guest::new(
-                vm.try_into().unwrap(),
-                GuestKind::Qemu,
-                None,
-                &VmName::default(),
-            );
-            (
-                guest,
-                Row {
-                    cpu,
-                    memory,
-                    throttled: 0,
-                    limits: [None; 4],
-                },
-            )
+            let guest =
+                Guest::new(vm.try_into().unwrap(), GuestKind::Qemu, None, &VmName::default());
+            (guest, Row { cpu, memory, throttled: 0, limits: [None; 4] })
         });
-        let minutes = [t, t + 1800].map(|t| Batch {
-            t,
-            rows: rows.to_vec(),
-        });
-        Store::open(&path, t)
-            .unwrap()
-            .add(&minutes, Mib(64))
-            .unwrap();
+        let minutes = [t, t + 1800].map(|t| Batch { t, rows: rows.to_vec() });
+        Store::open(&path, t).unwrap().add(&minutes, Mib(64)).unwrap();
         let sizes = (101..=104u32).map(|vm| (vm.try_into().unwrap(), 4000.0));
         let at = Moment::from_millis(t * 1000);
         let hours =
-            Reader::open(&path)
-                .unwrap()
-                .memory_by_hour(sizes, at, at + Duration::from_secs(7200));
+            Reader::open(&path).unwrap().memory_by_hour(sizes, at, at + Duration::from_secs(7200));
         let expected = MemoryHour {
             at,
             configured_mib: Mib(8000),

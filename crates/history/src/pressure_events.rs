@@ -89,9 +89,7 @@ struct LastSize {
 impl Episodes {
     /// Adds that `vm` needs less than half of its memory at `now`.
     pub(super) fn note_idle(&mut self, vm: VmId, now: Moment) {
-        let kill = self
-            .open
-            .get_mut(&(vm, Resource::Memory, PressureKind::OomKill));
+        let kill = self.open.get_mut(&(vm, Resource::Memory, PressureKind::OomKill));
         if let Some(kill) = kill.filter(|kill| now.since(kill.seen) >= IDLE_AFTER_KILL) {
             kill.ends = kill.ends.min(now);
         }
@@ -204,26 +202,14 @@ impl Store {
             tx.execute(
                 "INSERT INTO sign VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8) ON CONFLICT DO UPDATE
                     SET seen = ?5, ends = ?6, size = ?7, largest = max(largest, ?8)",
-                params![
-                    guest,
-                    day,
-                    resource,
-                    kind,
-                    seen,
-                    ends,
-                    episode.size,
-                    episode.largest
-                ],
+                params![guest, day, resource, kind, seen, ends, episode.size, episode.largest],
             )?;
             // A shortage that began yesterday ends with the row of today.
             tx.execute(
                 "UPDATE sign SET ends = min(ends, ?5) WHERE guest = ?1 AND day = ?2 - 1 AND resource = ?3 AND kind = ?4",
                 params![guest, day, resource, kind, seen],
             )?;
-            tx.execute(
-                "DELETE FROM sign WHERE guest = ?1 AND day < ?2",
-                [guest, day - KEPT_DAYS],
-            )?;
+            tx.execute("DELETE FROM sign WHERE guest = ?1 AND day < ?2", [guest, day - KEPT_DAYS])?;
         }
         Ok(tx.commit()?)
     }
@@ -250,18 +236,11 @@ impl Reader {
                 let (last, ends) = (Moment::from_millis(seen), Moment::from_millis(ends));
                 // A later release can know more kinds, and each of them forbids a size.
                 let kind = kind.parse().unwrap_or(PressureKind::Pressure);
-                let pressure_event = |size, lasts| PressureEvent {
-                    kind,
-                    last,
-                    size,
-                    lasts,
-                };
+                let pressure_event = |size, lasts| PressureEvent { kind, last, size, lasts };
                 let own = &mut pressure_events[usize::from(resource == Resource::Memory.key())];
                 own.push(pressure_event(largest, false));
                 own.extend(
-                    (last - UNREAD..ends)
-                        .contains(&now)
-                        .then(|| pressure_event(size, true)),
+                    (last - UNREAD..ends).contains(&now).then(|| pressure_event(size, true)),
                 );
             }
             Ok(pressure_events)

@@ -58,11 +58,7 @@ impl Reader {
             Ok((db, version))
         });
         match opened {
-            Ok((db, VERSION)) => Ok(Self {
-                db,
-                path,
-                only: None,
-            }),
+            Ok((db, VERSION)) => Ok(Self { db, path, only: None }),
             // The agent is creating the tables.
             Ok((_, 0)) => Err(HistoryError::Missing(path)),
             Ok(_) => Err(HistoryError::Newer(path)),
@@ -73,10 +69,7 @@ impl Reader {
     /// With a `guest`, the reader finds no samples of other guests that had its number.
     #[must_use]
     pub fn restricted_to(self, guest: Option<Guest>) -> Self {
-        Self {
-            only: guest,
-            ..self
-        }
+        Self { only: guest, ..self }
     }
 
     /// The time since which `guest` has its number, rounded up to seconds: `now` if only other guests with this number
@@ -90,9 +83,7 @@ impl Reader {
             "SELECT count(*) FILTER (WHERE uuid IS NOT ?2), max(since) FILTER (WHERE uuid IS ?2)
             FROM guest WHERE vmid = ?1";
         let read = |row: &rusqlite::Row<'_>| <(i64, Option<i64>)>::try_from(row);
-        let found = self
-            .db
-            .query_row(query, (guest.vmid.get(), guest.uuid()), read);
+        let found = self.db.query_row(query, (guest.vmid.get(), guest.uuid()), read);
         let (others, since) = found.map_err(|why| self.unreadable(why))?;
         let since = since.map_or(now, |since| Moment::from_millis((since + 1) * 1000));
         Ok((others > 0).then_some(since))
@@ -102,17 +93,12 @@ impl Reader {
     /// and does not count.
     pub(super) fn newest(&self) -> Result<Option<i64>, HistoryError> {
         let query = "SELECT max(t) FROM minute WHERE t <= ?1";
-        let newest = self
-            .db
-            .query_row(query, [seconds(clock::now())], |row| row.get(0));
+        let newest = self.db.query_row(query, [seconds(clock::now())], |row| row.get(0));
         newest.map_err(|why| self.unreadable(why))
     }
 
     pub(super) fn unreadable(&self, why: rusqlite::Error) -> HistoryError {
-        HistoryError::Unreadable {
-            path: self.path.clone(),
-            why,
-        }
+        HistoryError::Unreadable { path: self.path.clone(), why }
     }
 
     /// The rows of `vm` from `from` to `to`, with their start, in seconds since 1970. Each row covers
@@ -171,8 +157,7 @@ pub(super) fn collect(
             let last = "SELECT max(t) FROM minute WHERE t < ?1";
             let until = to.max(seconds(clock::now()) + 1);
             let last: Option<i64> = db.query_row(last, [until], |row| row.get(0))?;
-            last.map_or(to, |last| LEVELS[level].batch_span(last).start)
-                .min(to)
+            last.map_or(to, |last| LEVELS[level].batch_span(last).start).min(to)
         }
     };
 
@@ -188,9 +173,9 @@ pub(super) fn collect(
         "{with} SELECT {columns}, t FROM {from_table} WHERE guest = ?1 AND t >= ?2 AND t < ?3 ORDER BY t"
     );
     let mut select = db.prepare(&query)?;
-    for found in select.query_map([guest, from, closed], |found| {
-        Ok((found.get(11)?, row(found)?))
-    })? {
+    for found in
+        select.query_map([guest, from, closed], |found| Ok((found.get(11)?, row(found)?)))?
+    {
         rows.push(found?);
     }
 

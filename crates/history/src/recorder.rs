@@ -78,10 +78,8 @@ impl Recorder {
         let mut writer = Writer::new(path);
         writer.last_read.entries = Arc::downgrade(&entries);
         let (spent, dropped) = (Arc::clone(&writer.spent), Arc::clone(&writer.dropped));
-        let (last_read, pressure_events) = (
-            writer.last_read.clone(),
-            Arc::clone(&writer.pressure_events),
-        );
+        let (last_read, pressure_events) =
+            (writer.last_read.clone(), Arc::clone(&writer.pressure_events));
         let writer = thread::Builder::new()
             .name("history".to_owned())
             .spawn(move || writer.write_all(&inbox, &reports))?;
@@ -183,12 +181,7 @@ impl Recorder {
         if self.noted.is_some() {
             let new = || (sample.guest.clone(), Sums::default());
             let (_, sums) = self.sums.entry(sample.guest.vmid).or_insert_with(new);
-            sums.add(
-                sample,
-                milliseconds(span)
-                    .min(MINUTE_MS - sums.known_ms(sample))
-                    .max(0),
-            );
+            sums.add(sample, milliseconds(span).min(MINUTE_MS - sums.known_ms(sample)).max(0));
         }
     }
 
@@ -244,14 +237,9 @@ impl Recorder {
         let seen =
             seen.chain(others.map(|(guest, labels)| RunningVm::not_managed(guest, labels.into())));
         let now = ClockTimes { steady, wall };
-        self.meter
-            .record(now, longest, &settings.zone, seen.collect());
+        self.meter.record(now, longest, &settings.zone, seen.collect());
         // If a segment begins or ends, it is written soon, because the ledgers of other nodes depend on it.
-        let every = if self.meter.has_news() {
-            MINUTE_MS
-        } else {
-            milliseconds(LEDGER_EVERY)
-        };
+        let every = if self.meter.has_news() { MINUTE_MS } else { milliseconds(LEDGER_EVERY) };
         if self.charged.is_none_or(|at| steady - at >= every) {
             self.send_segments(snapshot.at, &settings.zone);
             self.charged = Some(steady);
@@ -323,10 +311,7 @@ impl Recorder {
         }
         let batch = Batch {
             t: self.minute * 60,
-            rows: sums
-                .into_values()
-                .map(|(guest, sums)| (guest, sums.row()))
-                .collect(),
+            rows: sums.into_values().map(|(guest, sums)| (guest, sums.row())).collect(),
         };
         let entries = self.entries.as_ref();
         let taken = entries.map(|entries| entries.try_send(Entry::Minute(batch, most)));

@@ -76,16 +76,8 @@ fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()>
             None => None,
         };
         if next.is_none_or(|(guest, _)| guest != of.0) && !of.1.is_empty() {
-            let Row {
-                cpu,
-                memory,
-                throttled,
-                ..
-            } = Row::join(&of.1);
-            let (c, m) = (
-                null_if_unmeasured(cpu.seconds),
-                null_if_unmeasured(memory.seconds),
-            );
+            let Row { cpu, memory, throttled, .. } = Row::join(&of.1);
+            let (c, m) = (null_if_unmeasured(cpu.seconds), null_if_unmeasured(memory.seconds));
             put.execute(params![
                 of.0,
                 start,

@@ -89,22 +89,11 @@ impl Store {
         for segment in &page.segments {
             let id = ledger_guest_id(&tx, &segment.guest, now / 1000)?;
             let [cpu, memory] = segment.charges;
-            let Segment {
-                t,
-                steady,
-                ms,
-                plan,
-                labels,
-                open,
-                ..
-            } = segment;
+            let Segment { t, steady, ms, plan, labels, open, .. } = segment;
             tx.prepare(WRITE)?.execute(params![
                 id, t, steady, ms, plan, cpu.ms, cpu.sum, memory.ms, memory.sum, open
             ])?;
-            tx.execute(
-                WRITE_LABELS,
-                params![id, t, steady, labels.pool, labels.tags.join(";")],
-            )?;
+            tx.execute(WRITE_LABELS, params![id, t, steady, labels.pool, labels.tags.join(";")])?;
             here.insert(id);
         }
         if page.first {
@@ -122,13 +111,7 @@ fn ledger_guest_id(tx: &Transaction<'_>, guest: &Guest, now: i64) -> rusqlite::R
     let known = "UPDATE guest SET name = ?3, kind = ?4, uuid = ifnull(?2, uuid), uid = ?5 WHERE id = (SELECT id FROM guest
         WHERE vmid = ?1 AND ifnull(uid = ?5, uuid IS ?2 AND (uuid IS NOT NULL OR kind = ?4))
         ORDER BY uid = ?5 DESC, iif(uuid IS NULL, id, -id) LIMIT 1) RETURNING id";
-    let values = params![
-        guest.vmid.get(),
-        guest.uuid,
-        guest.name,
-        guest.kind.key(),
-        guest.uid
-    ];
+    let values = params![guest.vmid.get(), guest.uuid, guest.name, guest.kind.key(), guest.uid];
     let known = tx.query_row(known, values, |row| row.get(0)).optional()?;
     known.map_or_else(|| guest_id(tx, guest, now), Ok)
 }
@@ -146,10 +129,8 @@ fn end_interruptions_of_absent_vms(
         .collect::<Result<_, _>>()?;
     for id in ids.into_iter().filter(|id| !here.contains(id)) {
         let last = "SELECT open, plan FROM ledger WHERE guest = ?1 ORDER BY t DESC LIMIT 1";
-        let last: Option<(bool, String)> = tx
-            .prepare(last)?
-            .query_row([id], |row| Ok((row.get(0)?, row.get(1)?)))
-            .optional()?;
+        let last: Option<(bool, String)> =
+            tx.prepare(last)?.query_row([id], |row| Ok((row.get(0)?, row.get(1)?))).optional()?;
         if let Some((true, plan)) = last {
             tx.execute(
                 "REPLACE INTO ledger VALUES (?1, ?2, 0, 0, ?3, 0, 0, 0, 0, 0)",
@@ -172,10 +153,7 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
         GROUP BY g.id ORDER BY g.id";
     let since = |until, core_us: i64, mib_ms: i64| PeriodConsumption {
         until,
-        used: Consumption {
-            core_ms: core_us / 1000,
-            mib_s: mib_ms / 1000,
-        },
+        used: Consumption { core_ms: core_us / 1000, mib_s: mib_ms / 1000 },
     };
     let mut select = db.prepare(sums)?;
     let times = [month, next_month, day, next_day].map(Moment::as_millis);
@@ -201,12 +179,7 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
 fn periods(now: Moment, zone: &Zone) -> Option<[Moment; 4]> {
     let today = zone.date(now)?;
     let next_month = today.last_of_month().tomorrow().ok()?;
-    let days = [
-        today.first_of_month(),
-        next_month,
-        today,
-        today.tomorrow().ok()?,
-    ];
+    let days = [today.first_of_month(), next_month, today, today.tomorrow().ok()?];
     let [month, next_month, day, next_day] = days.map(|day| zone.start_of(day));
     Some([month?, next_month?, day?, next_day?])
 }

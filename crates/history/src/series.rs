@@ -68,11 +68,7 @@ impl Reader {
         step: Option<Duration>,
     ) -> Result<Series, HistoryError> {
         let (series, is_known) = self.part(vm, from, to, step)?;
-        if is_known {
-            Ok(series)
-        } else {
-            Err(HistoryError::NoSamples(vm))
-        }
+        if is_known { Ok(series) } else { Err(HistoryError::NoSamples(vm)) }
     }
 
     /// The same as [`Self::series`], and whether the VM has samples. If it has none, all values are unknown here, and
@@ -110,10 +106,7 @@ impl Reader {
         }
 
         // Every step gets a value, even without rows. The last step can be shorter.
-        let count = (to - first)
-            .max(0)
-            .unsigned_abs()
-            .div_ceil(step.unsigned_abs());
+        let count = (to - first).max(0).unsigned_abs().div_ceil(step.unsigned_abs());
         let spans: Vec<(i64, Row)> = (0..count as i64)
             .map(|index| {
                 let parts = spans.get(&index).map_or(&[][..], Vec::as_slice);
@@ -197,9 +190,7 @@ impl Columns {
             let (usage, [min, max]) = row.usage_and_limits(resource);
             let shown = |base: Option<f64>| base.map(|base| in_units(resource, base));
             columns.need.push(shown(usage.mean(usage.need)));
-            columns
-                .peak
-                .push(shown((usage.seconds > 0).then_some(usage.peak as f64)));
+            columns.peak.push(shown((usage.seconds > 0).then_some(usage.peak as f64)));
             columns.has.push(shown(usage.mean(usage.has)));
             columns.min.push(shown(min.map(|min| min as f64)));
             columns.max.push(shown(max.map(|max| max as f64)));
@@ -233,9 +224,7 @@ fn level(step: i64) -> usize {
 /// Whether the database still has rows for this step that are `age` seconds older than the newest row.
 fn is_kept(step: i64, age: i64) -> bool {
     // The agent deletes old rows at the end of an hour or a day.
-    LEVELS[level(step)]
-        .keep
-        .is_none_or(|keep| age <= keep + 3600)
+    LEVELS[level(step)].keep.is_none_or(|keep| age <= keep + 3600)
 }
 
 /// The step for a query without a step.

@@ -26,11 +26,7 @@ pub(super) const BUSY: Duration = Duration::from_secs(2);
 
 /// The kind of a guest, from a column of the table `guest`.
 pub(super) fn kind(column: &str) -> GuestKind {
-    if column == GuestKind::Lxc.key() {
-        GuestKind::Lxc
-    } else {
-        GuestKind::Qemu
-    }
+    if column == GuestKind::Lxc.key() { GuestKind::Lxc } else { GuestKind::Qemu }
 }
 
 /// Reads a row with the columns [`Level::columns`], without the limits. Unknown values are NULL in the table, and have
@@ -47,12 +43,7 @@ pub(super) fn row(columns: &rusqlite::Row<'_>) -> rusqlite::Result<Row> {
             has: get(first + 4)?,
         })
     };
-    Ok(Row {
-        cpu: usage(0)?,
-        memory: usage(5)?,
-        throttled: get(10)?,
-        limits: Limits::default(),
-    })
+    Ok(Row { cpu: usage(0)?, memory: usage(5)?, throttled: get(10)?, limits: Limits::default() })
 }
 
 /// A VM. The uuid distinguishes it from a later VM with the same number.
@@ -76,13 +67,7 @@ impl From<&VmView> for Guest {
 impl Guest {
     pub fn new(vmid: VmId, kind: GuestKind, uuid: Option<String>, name: &VmName) -> Self {
         let name = name.to_string();
-        Self {
-            vmid,
-            kind,
-            uuid,
-            uid: None,
-            name,
-        }
+        Self { vmid, kind, uuid, uid: None, name }
     }
 
     /// The same guest with its `uid`, which outlasts a change of the `uuid`.
@@ -133,10 +118,7 @@ impl StoreError {
             Self::Sql(error) => error.sqlite_error_code(),
             _ => None,
         };
-        matches!(
-            code,
-            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
-        )
+        matches!(code, Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
     }
 }
 
@@ -185,9 +167,8 @@ impl Store {
         let rows = minutes.iter().flat_map(|batch| &batch.rows);
         let present: BTreeSet<VmId> = rows.map(|(guest, _)| guest.vmid).collect();
         self.guests.retain(|vm, _| present.contains(vm));
-        let done = truncate(&self.db, most)
-            .map_err(StoreError::from)
-            .and_then(|()| check(&self.db));
+        let done =
+            truncate(&self.db, most).map_err(StoreError::from).and_then(|()| check(&self.db));
         match done {
             Err(error) if error.is_damage() => Err(error),
             // The minutes are committed. If this returned an error, the caller would add them a second time.
@@ -203,9 +184,8 @@ fn add_minute(
     batch: &Batch,
 ) -> rusqlite::Result<()> {
     let columns = LEVELS[0].columns();
-    let mut find = tx.prepare(&format!(
-        "SELECT {columns} FROM minute WHERE t = ?1 AND guest = ?2"
-    ))?;
+    let mut find =
+        tx.prepare(&format!("SELECT {columns} FROM minute WHERE t = ?1 AND guest = ?2"))?;
     let mut put =
         tx.prepare("REPLACE INTO minute VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)")?;
     for (guest, new) in &batch.rows {
@@ -220,12 +200,7 @@ fn add_minute(
         };
         // `REPLACE` would lose the seconds that this minute has already.
         let before = find.query_row([batch.t, id], row).optional()?;
-        let Row {
-            cpu,
-            memory,
-            throttled,
-            limits,
-        } = match before {
+        let Row { cpu, memory, throttled, limits } = match before {
             Some(before) => Row::join(&[before, *new]),
             None => *new,
         };
@@ -272,13 +247,7 @@ pub(super) fn last_guest(db: &Connection, vm: VmId) -> rusqlite::Result<Option<(
 
 /// The row of `guest`. A new VM gets a new row.
 pub(super) fn guest_id(tx: &Transaction<'_>, guest: &Guest, now: i64) -> rusqlite::Result<i64> {
-    let Guest {
-        vmid,
-        kind,
-        uuid,
-        uid,
-        name,
-    } = guest;
+    let Guest { vmid, kind, uuid, uid, name } = guest;
     match last_guest(tx, *vmid)? {
         Some((id, known)) if known.is(guest) => {
             tx.execute(

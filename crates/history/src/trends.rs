@@ -107,10 +107,7 @@ impl Trends {
     /// Takes the recommended sizes from the report about the guest, which also knows its configuration, its node and
     /// its pressure events.
     pub fn follow_report(&mut self, guest: &GuestNeed) {
-        for (trend, need) in [
-            (&mut self.cpu, &guest.cpu),
-            (&mut self.memory, &guest.memory),
-        ] {
+        for (trend, need) in [(&mut self.cpu, &guest.cpu), (&mut self.memory, &guest.memory)] {
             if let Some((fixed, size)) = trend.fixed_size.as_mut().zip(need.size) {
                 fixed.for_95_percent = fixed.for_95_percent.min(size);
                 fixed.for_99_percent = fixed.for_99_percent.min(size);
@@ -139,12 +136,7 @@ impl Reader {
         let kind = match (self.guest(vm), managed) {
             (Err(HistoryError::NoSamples(_)), Some(kind)) => {
                 let (days, quarters) = (Vec::new(), Vec::new());
-                return Ok(TrendSamples {
-                    kind,
-                    days,
-                    quarters,
-                    assessed: None,
-                });
+                return Ok(TrendSamples { kind, days, quarters, assessed: None });
             }
             (known, _) => known?.1.kind,
         };
@@ -237,9 +229,7 @@ fn by_day(rows: Vec<(i64, Row)>) -> BTreeMap<i64, Row> {
     for (t, row) in rows {
         days.entry(t.div_euclid(DAY)).or_default().push(row);
     }
-    days.into_iter()
-        .map(|(day, parts)| (day, Row::join(&parts)))
-        .collect()
+    days.into_iter().map(|(day, parts)| (day, Row::join(&parts))).collect()
 }
 
 /// The month, such as `2026-11`, of a day since 1970.
@@ -305,9 +295,7 @@ fn theil_sen_fit(points: &[(f64, f64)]) -> Option<(f64, impl Fn(f64) -> f64 + Co
         return None;
     }
     let pairs = points.iter().enumerate().flat_map(|(index, (x, y))| {
-        points[index + 1..]
-            .iter()
-            .map(move |(later, then)| (then - y) / (later - x))
+        points[index + 1..].iter().map(move |(later, then)| (then - y) / (later - x))
     });
     let slope = median(pairs.collect())?;
     let offset = median(points.iter().map(|(x, y)| y - slope * x).collect())?;

@@ -31,13 +31,7 @@ pub(super) struct Usage {
 
 impl From<[i64; 5]> for Usage {
     fn from([seconds, need, busy, peak, has]: [i64; 5]) -> Self {
-        Self {
-            seconds,
-            need,
-            busy,
-            peak,
-            has,
-        }
+        Self { seconds, need, busy, peak, has }
     }
 }
 
@@ -136,17 +130,8 @@ mod tests {
 
     #[test]
     fn an_unknown_part_does_not_change_the_mean() {
-        let known = Usage {
-            seconds: 60,
-            need: 60_000,
-            busy: 1000,
-            peak: 1500,
-            has: 120_000,
-        };
-        let rows = [known, Usage::default()].map(|cpu| Row {
-            cpu,
-            ..Row::default()
-        });
+        let known = Usage { seconds: 60, need: 60_000, busy: 1000, peak: 1500, has: 120_000 };
+        let rows = [known, Usage::default()].map(|cpu| Row { cpu, ..Row::default() });
         let joined = Row::join(&rows);
         assert_eq!(joined.cpu, known);
         assert_eq!(joined.memory.mean(joined.memory.need), None);

@@ -31,11 +31,7 @@ pub struct CounterFile {
 impl CounterFile {
     /// The file at `path`. It stays open from the second read on.
     pub fn new(path: PathBuf) -> Self {
-        Self {
-            path,
-            open: None,
-            was_read: false,
-        }
+        Self { path, open: None, was_read: false }
     }
 
     pub fn path(&self) -> &Path {
@@ -68,8 +64,7 @@ impl OpenFile {
     /// Opens `path`; `None` if that fails, or if no descriptor is `free`.
     fn open(path: &Path, free: &'static AtomicU64) -> Option<Self> {
         let one_less = |free: u64| free.checked_sub(1);
-        free.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
-            .ok()?;
+        free.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less).ok()?;
         let open = File::open(path).ok().map(|file| Self { file, free });
         if open.is_none() {
             free.fetch_add(1, Ordering::Relaxed);

@@ -47,9 +47,7 @@ impl CpuTimes {
         }
         Ok(Self {
             used,
-            total: used
-                .saturating_add(time.idle)
-                .saturating_add(or_zero(time.iowait)),
+            total: used.saturating_add(time.idle).saturating_add(or_zero(time.iowait)),
             cpus,
         })
     }
@@ -86,9 +84,8 @@ pub fn in_fast_cpus(sys: &Path, cpus: Cores) -> Cores {
         Some((cpus.len() as f64, total / cpus.len() as f64))
     };
     let slow = kind("cpu_atom").zip(kind("cpu_core"));
-    let missing = slow.map_or(0.0, |((count, slow), (_, fast))| {
-        count * (1.0 - slow / fast).clamp(0.0, 1.0)
-    });
+    let missing =
+        slow.map_or(0.0, |((count, slow), (_, fast))| count * (1.0 - slow / fast).clamp(0.0, 1.0));
     Cores::from_f64(cpus.as_f64() - missing)
 }
 
@@ -153,17 +150,10 @@ mod tests {
         assert_eq!(counted(), Cores::whole(24), "all are of one kind");
         write("cpu_core/cpus", "0-15\n");
         write("cpu_atom/cpus", "16-23\n");
-        assert_eq!(
-            counted(),
-            Cores::whole(24),
-            "nothing tells how fast they are"
-        );
+        assert_eq!(counted(), Cores::whole(24), "nothing tells how fast they are");
         for cpu in 0..24 {
             let speed = if cpu < 16 { "70\n" } else { "42\n" };
-            write(
-                &format!("system/cpu/cpu{cpu}/acpi_cppc/highest_perf"),
-                speed,
-            );
+            write(&format!("system/cpu/cpu{cpu}/acpi_cppc/highest_perf"), speed);
         }
         assert_eq!(counted(), Cores::milli(20_800));
     }

@@ -37,10 +37,7 @@ pub enum ReadError {
 
 impl ReadError {
     pub fn content(path: &Path, why: impl Into<String>) -> Self {
-        Self::Content {
-            path: path.to_owned(),
-            why: why.into(),
-        }
+        Self::Content { path: path.to_owned(), why: why.into() }
     }
 
     /// Whether the file does not exist, or the process or control group that it describes has ended.
@@ -73,10 +70,7 @@ pub fn read_bytes(path: &Path) -> Result<Vec<u8>, ReadError> {
 /// Reads a file that the agent wrote itself. A file above the size limit is not opened.
 pub fn read_own(path: &Path) -> Result<Vec<u8>, ReadError> {
     if path.metadata().is_ok_and(|file| file.len() > OWN_MAX) {
-        return Err(ReadError::TooLarge {
-            path: path.to_owned(),
-            most: OWN_MAX,
-        });
+        return Err(ReadError::TooLarge { path: path.to_owned(), most: OWN_MAX });
     }
     read_bounded(path, OWN_MAX)
 }
@@ -91,17 +85,11 @@ pub fn read_start(path: &Path, most: u64) -> io::Result<Vec<u8>> {
 
 /// Reads the whole file at `path`, if it has at most `most` bytes.
 fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ReadError> {
-    let io_error = |error| ReadError::Io {
-        path: path.to_owned(),
-        error,
-    };
+    let io_error = |error| ReadError::Io { path: path.to_owned(), error };
     let _read = OpenRead::begin(path);
     let bytes = read_start(path, most + 1).map_err(io_error)?;
     if bytes.len() as u64 > most {
-        return Err(ReadError::TooLarge {
-            path: path.to_owned(),
-            most,
-        });
+        return Err(ReadError::TooLarge { path: path.to_owned(), most });
     }
     Ok(bytes)
 }
@@ -128,10 +116,7 @@ pub fn read_counters(path: &Path) -> Result<String, ReadError> {
             Ok(String::from_utf8_lossy(&page[..length]).into_owned())
         }
         Ok(_) => read_text(path),
-        Err(error) => Err(ReadError::Io {
-            path: path.to_owned(),
-            error,
-        }),
+        Err(error) => Err(ReadError::Io { path: path.to_owned(), error }),
     }
 }
 
@@ -146,10 +131,7 @@ pub fn read_lines(
     path: &Path,
     mut take: impl FnMut(&str) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
-    let io_error = |error| ReadError::Io {
-        path: path.to_owned(),
-        error,
-    };
+    let io_error = |error| ReadError::Io { path: path.to_owned(), error };
     let _read = OpenRead::begin(path);
     let file = File::open(path).map_err(io_error)?;
     // One byte more than the limit distinguishes a file that is too large from one that just fits.
@@ -160,10 +142,7 @@ pub fn read_lines(
         let bytes = lines.read_until(b'\n', &mut line).map_err(io_error)?;
         read += bytes as u64;
         if read > LIST_MAX {
-            return Err(ReadError::TooLarge {
-                path: path.to_owned(),
-                most: LIST_MAX,
-            });
+            return Err(ReadError::TooLarge { path: path.to_owned(), most: LIST_MAX });
         }
         let text = String::from_utf8_lossy(&line);
         if bytes == 0 {
@@ -192,10 +171,7 @@ mod tests {
     #[test]
     fn a_file_without_end_is_not_swallowed_whole() {
         let endless = Path::new("/dev/zero");
-        assert!(matches!(
-            read_bytes(endless),
-            Err(ReadError::TooLarge { .. })
-        ));
+        assert!(matches!(read_bytes(endless), Err(ReadError::TooLarge { .. })));
         let lines = read_lines(endless, |_| ControlFlow::Continue(()));
         assert!(matches!(lines, Err(ReadError::TooLarge { .. })));
     }

@@ -56,11 +56,7 @@ impl<T: Send + 'static> Job<T> {
         limit: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let limit = if self.is_idle() {
-            limit
-        } else {
-            Duration::ZERO
-        };
+        let limit = if self.is_idle() { limit } else { Duration::ZERO };
         self.start_blocking(work);
         self.wait(limit).await
     }
@@ -95,10 +91,7 @@ mod tests {
         let (gate, closed) = std::sync::mpsc::channel();
         let mut job = Job::default();
         let hanging = move || closed.recv().unwrap();
-        assert_eq!(
-            job.run_within(Duration::from_millis(1), hanging).await,
-            None
-        );
+        assert_eq!(job.run_within(Duration::from_millis(1), hanging).await, None);
         let long = Duration::from_secs(3600);
         assert_eq!(job.run_within(long, || 2).await, None);
         gate.send(1).unwrap();

@@ -56,8 +56,7 @@ impl NodeMemory {
     pub fn counters<const N: usize>(proc: &Path, names: [&str; N]) -> [Option<u64>; N] {
         let text = read_text(&proc.join("vmstat")).unwrap_or_default();
         names.map(|name| {
-            text.lines()
-                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
         })
     }
 
@@ -88,9 +87,7 @@ impl NodeMemory {
 
 /// The value of a line `Name:   123 kB`.
 fn kib(text: &str, name: &str) -> Option<Mib> {
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     let number: u64 = value.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
     Some(Mib(number / 1024))
 }
@@ -104,9 +101,7 @@ fn reclaimable(arcstats: &str) -> Option<Mib> {
             found.then(|| words.nth(1)?.parse::<u64>().ok()).flatten()
         })
     };
-    Some(Mib::from_bytes(
-        value("size")?.saturating_sub(value("c_min")?),
-    ))
+    Some(Mib::from_bytes(value("size")?.saturating_sub(value("c_min")?)))
 }
 
 #[cfg(test)]
@@ -140,9 +135,7 @@ mod tests {
     fn discarded_parts_of_huge_pages_are_free_but_shared_memory_is_not() {
         let lists = "Active(anon): 1048576 kB\nInactive(anon): 3145728 kB\nShmem: 1048576 kB\nSwapCached: 524288 kB\n";
         let free = |rest: &str| {
-            NodeMemory::parse(&format!("{MEMINFO}{lists}{rest}"), Mib::ZERO)
-                .unwrap()
-                .free()
+            NodeMemory::parse(&format!("{MEMINFO}{lists}{rest}"), Mib::ZERO).unwrap().free()
         };
         assert_eq!(free("AnonPages: 2097152 kB\n"), Mib(22447 + 512));
         assert_eq!(free("AnonPages: 4194304 kB\n"), Mib(22447));
@@ -179,11 +172,7 @@ mod tests {
 
     #[test]
     fn memory_that_is_not_reported_is_an_error_and_not_zero() {
-        for bad in [
-            "",
-            "MemTotal: 5 kB\n",
-            "MemTotal: x kB\nMemAvailable: 5 kB\n",
-        ] {
+        for bad in ["", "MemTotal: 5 kB\n", "MemTotal: x kB\nMemAvailable: 5 kB\n"] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("meminfo"), bad).unwrap();
             let error = NodeMemory::read(dir.path()).unwrap_err().to_string();

@@ -8,10 +8,7 @@ use vm_autoscale_model::Mib;
 /// The memory in free huge pages of `size` under `sys`; zero if the kernel has no huge pages of that size (kernel:
 /// Documentation/admin-guide/mm/hugetlbpage.rst).
 pub fn huge_pages_free(sys: &Path, size: Mib) -> Mib {
-    let pool = format!(
-        "kernel/mm/hugepages/hugepages-{}kB/free_hugepages",
-        size.0 * 1024
-    );
+    let pool = format!("kernel/mm/hugepages/hugepages-{}kB/free_hugepages", size.0 * 1024);
     let pages = read_text(&sys.join(pool)).ok();
     let pages = pages.and_then(|text| text.trim().parse::<u64>().ok());
     Mib(pages.unwrap_or(0).saturating_mul(size.0))

@@ -88,9 +88,7 @@ impl Layout {
 
     /// The configuration of `vm` while it belongs to `node`.
     pub fn vm_config(&self, node: &NodeName, vm: VmId) -> PathBuf {
-        self.node_dir(node)
-            .join("qemu-server")
-            .join(format!("{vm}.conf"))
+        self.node_dir(node).join("qemu-server").join(format!("{vm}.conf"))
     }
 
     /// The configuration of the container `vm` while it belongs to `node`.
@@ -247,9 +245,7 @@ impl Layout {
     /// The two places of `path` in the data directory: itself, and its spare in the directory of [`Self::run_dir`]. The
     /// emergency stop uses the spare if the disk is full or read-only. It is in memory, and lasts until the node reboots.
     pub fn with_spare(&self, path: PathBuf) -> [PathBuf; 2] {
-        let spare = self
-            .run_dir()
-            .join(path.strip_prefix(self.data_dir()).unwrap_or(&path));
+        let spare = self.run_dir().join(path.strip_prefix(self.data_dir()).unwrap_or(&path));
         [path, spare]
     }
 
@@ -312,16 +308,10 @@ mod tests {
             real.vm_config(&node, vm),
             Path::new("/etc/pve/nodes/pve1/qemu-server/101.conf")
         );
-        assert_eq!(
-            real.scope(vm),
-            Path::new("/sys/fs/cgroup/qemu.slice/101.scope")
-        );
+        assert_eq!(real.scope(vm), Path::new("/sys/fs/cgroup/qemu.slice/101.scope"));
         let other = Layout::new("/tmp/node");
         assert!(!other.is_system());
-        assert_eq!(
-            other.qmp_socket(vm),
-            Path::new("/tmp/node/run/qemu-server/101.qmp")
-        );
+        assert_eq!(other.qmp_socket(vm), Path::new("/tmp/node/run/qemu-server/101.qmp"));
         assert_eq!(other.qm(), Path::new("/tmp/node/usr/sbin/qm"));
     }
 }

@@ -82,11 +82,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    let how = WriteOptions {
-        mode: Some(0o640),
-        to_disk: true,
-        replace: true,
-    };
+    let how = WriteOptions { mode: Some(0o640), to_disk: true, replace: true };
     write_atomic(path, bytes, how)
 }
 
@@ -208,9 +204,7 @@ mod tests {
         save(&path, &UserSettings::default()).unwrap();
         assert_eq!(load(), LoadResult::Value(UserSettings::default()));
         fs::write(&path, "{\"cut of").unwrap();
-        let LoadResult::SetAside(aside, why) = load() else {
-            panic!()
-        };
+        let LoadResult::SetAside(aside, why) = load() else { panic!() };
         assert!(why.contains("line 1"), "{why}");
         assert_eq!(fs::read_to_string(aside).unwrap(), "{\"cut of");
         assert!(!path.exists());

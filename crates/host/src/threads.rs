@@ -44,11 +44,7 @@ struct RunningWork {
 impl Threads {
     /// At most `count` threads. The time `limit` includes the wait for a free thread.
     pub(crate) const fn new(count: usize, limit: Duration) -> Self {
-        Self {
-            free: Semaphore::const_new(count),
-            limit,
-            started: Mutex::new(Vec::new()),
-        }
+        Self { free: Semaphore::const_new(count), limit, started: Mutex::new(Vec::new()) }
     }
 
     pub fn limit(&self) -> Duration {
@@ -85,11 +81,7 @@ impl Threads {
         }
         // The work is noted at its start, because the caller can give up before the time limit.
         let note = |thread| {
-            running().push(RunningWork {
-                subject,
-                at,
-                thread,
-            });
+            running().push(RunningWork { subject, at, thread });
         };
         self.run_noting(note, work).await
     }

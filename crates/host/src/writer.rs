@@ -76,9 +76,6 @@ mod tests {
         let (_gate, closed) = channel::<()>();
         let writer = Writer::start(1, move |()| closed.recv().unwrap_or_default());
         let limit = Duration::from_millis(5);
-        assert_eq!(
-            writer.close(Some(()), limit).await,
-            Err(NoAnswer::Late(limit))
-        );
+        assert_eq!(writer.close(Some(()), limit).await, Err(NoAnswer::Late(limit)));
     }
 }

@@ -84,9 +84,7 @@ impl Channel<'_> {
             return;
         };
         let path = self.options.secrets.join(format!("{}.{key}", self.name));
-        self.converter
-            .draft
-            .add(secret_value(self.key(key), path, old));
+        self.converter.draft.add(secret_value(self.key(key), path, old));
     }
 
     /// `old`, if it is not empty and not an environment variable of the old service.
@@ -97,8 +95,7 @@ impl Channel<'_> {
         }
         let why = "the new file does not support environment variables: write the value";
         let line = old.place.line;
-        self.converter
-            .line(line, LineResult::LeftOut, &old.path, why);
+        self.converter.line(line, LineResult::LeftOut, &old.path, why);
         None
     }
 
@@ -119,11 +116,7 @@ pub(super) fn convert_lxc_channels(
     converter: &mut Converter,
 ) {
     // The old tool also ignores empty texts.
-    let mut words = |key| {
-        section
-            .value::<Words>(key)
-            .filter(|words| !words.value.0.is_empty())
-    };
+    let mut words = |key| section.value::<Words>(key).filter(|words| !words.value.0.is_empty());
     let [url, token, push] =
         ["gotify_url", "gotify_token", "uptime_kuma_webhook_url"].map(&mut words);
     let [server, user, password, sender] =
@@ -131,11 +124,7 @@ pub(super) fn convert_lxc_channels(
     let port = section.value::<Number>("smtp_port");
     let to = section.list::<Words>("smtp_to");
     if let (Some(url), Some(_)) = (&url, &token) {
-        let mut gotify = Channel {
-            name: "gotify",
-            options,
-            converter: &mut *converter,
-        };
+        let mut gotify = Channel { name: "gotify", options, converter: &mut *converter };
         gotify.begin("gotify", url);
         gotify.url(Some(url));
         gotify.secret("token", token.as_ref());
@@ -143,11 +132,7 @@ pub(super) fn convert_lxc_channels(
         left_out(url, "gotify_token", converter);
     }
     if let (Some(server), Some(_), Some(_)) = (&server, &user, &password) {
-        let mut mail = Channel {
-            name: "mail",
-            options,
-            converter: &mut *converter,
-        };
+        let mut mail = Channel { name: "mail", options, converter: &mut *converter };
         mail.begin("smtp", server);
         mail.text("server", Some(server));
         mail.add("tls", "starttls", from(server), None);
@@ -173,11 +158,8 @@ fn left_out(server: &Spanned<Words>, missing: &str, converter: &mut Converter) {
 /// Converts the URL of Uptime Kuma to the heartbeat, because Uptime Kuma expects a call at regular intervals. The
 /// old tool called the URL for each change.
 fn heartbeat(url: &Spanned<Words>, options: &Options, converter: &mut Converter) {
-    let mut value = secret_value(
-        "notify.heartbeat.url".to_owned(),
-        options.secrets.join("heartbeat.url"),
-        url,
-    );
+    let mut value =
+        secret_value("notify.heartbeat.url".to_owned(), options.secrets.join("heartbeat.url"), url);
     if !is_variable(&url.value.0) {
         value = value
             .hidden()
@@ -210,8 +192,7 @@ fn without_login(text: &str) -> Option<Url> {
 
 /// Whether `text` has a variable, such as `${TOKEN}` or `https://${HOST}`.
 fn is_variable(text: &str) -> bool {
-    text.split_once("${")
-        .is_some_and(|(_, rest)| rest.contains('}'))
+    text.split_once("${").is_some_and(|(_, rest)| rest.contains('}'))
 }
 
 /// The key that turned the channel on. Reports a channel that was off.
@@ -234,11 +215,7 @@ fn gotify(mut section: Section<'_>, options: &Options, converter: &mut Converter
     let token = section.value::<Words>("app_token");
     let priority = section.value::<Number>("priority");
     if let Some(on) = switched_on(&mut section, "enabled", "gotify", converter) {
-        let mut channel = Channel {
-            name: "gotify",
-            options,
-            converter,
-        };
+        let mut channel = Channel { name: "gotify", options, converter };
         channel.begin("gotify", &on);
         channel.url(url.as_ref());
         channel.secret("token", token.as_ref());
@@ -264,11 +241,7 @@ fn mail(mut section: Section<'_>, options: &Options, converter: &mut Converter) 
             section.fault("smtp_server", why);
             return section.finish();
         };
-        let mut channel = Channel {
-            name: "mail",
-            options,
-            converter,
-        };
+        let mut channel = Channel { name: "mail", options, converter };
         channel.begin("smtp", &on);
         channel.text("server", Some(&server));
         channel.add("tls", "starttls", from(&server), None);
@@ -280,9 +253,8 @@ fn mail(mut section: Section<'_>, options: &Options, converter: &mut Converter) 
             channel.secret("password", password.as_ref());
         }
         // The predecessor has no key for the sender: it uses the user name.
-        let recipient = to
-            .as_ref()
-            .and_then(|to| to.value.iter().find(|one| !is_variable(&one.value.0)));
+        let recipient =
+            to.as_ref().and_then(|to| to.value.iter().find(|one| !is_variable(&one.value.0)));
         let sender = user.filter(|user| user.value.0.contains('@'));
         match (&sender, recipient) {
             (None, Some(recipient)) => {

@@ -58,11 +58,7 @@ const BUILT_IN: [(&str, &str, &str); 4] = [
 
 /// Keys of `DEFAULT` and of the tiers that have no equivalent in the new file.
 const OF_A_RULE: &[(&str, LineResult, &str)] = &[
-    (
-        "poll_interval",
-        LineResult::NotNeeded,
-        "the agent measures and decides every second",
-    ),
+    ("poll_interval", LineResult::NotNeeded, "the agent measures and decides every second"),
     ("behaviour", LineResult::NotNeeded, STEPS),
     ("energy_mode", LineResult::NotAvailable, NIGHT),
     ("off_peak_start", LineResult::NotAvailable, NIGHT),
@@ -73,11 +69,7 @@ const OF_A_RULE: &[(&str, LineResult, &str)] = &[
     ("core_max_increment", LineResult::NotNeeded, STEPS),
     ("memory_min_increment", LineResult::NotNeeded, STEPS),
     ("min_decrease_chunk", LineResult::NotNeeded, STEPS),
-    (
-        "cpu_pinning",
-        LineResult::NotAvailable,
-        "the agent does not bind containers to CPUs",
-    ),
+    ("cpu_pinning", LineResult::NotAvailable, "the agent does not bind containers to CPUs"),
     ("boost_factor", LineResult::NotNeeded, BOOST),
     ("boost_fallback_factor", LineResult::NotNeeded, BOOST),
     ("boost_duration", LineResult::NotNeeded, BOOST),
@@ -101,21 +93,13 @@ const OF_ALL: &[(&str, LineResult, &str)] = &[
         LineResult::NotNeeded,
         "the agent logs to the journal: journalctl -u vm-autoscale",
     ),
-    (
-        "lock_file",
-        LineResult::NotNeeded,
-        "systemd starts one agent only",
-    ),
+    ("lock_file", LineResult::NotNeeded, "systemd starts one agent only"),
     (
         "backup_dir",
         LineResult::NotNeeded,
         "`vm-autoscale release VMID` restores the settings of a container",
     ),
-    (
-        "timeout_extended",
-        LineResult::NotNeeded,
-        "every command has a time limit",
-    ),
+    ("timeout_extended", LineResult::NotNeeded, "every command has a time limit"),
     ("backend", LineResult::NotNeeded, ON_NODE),
     ("use_remote_proxmox", LineResult::NotNeeded, ON_NODE),
     (
@@ -207,12 +191,7 @@ fn new_rule(converter: &mut Converter) {
         converter.draft.add(value.with_explanation(why));
     };
     let why = "grows above high and shrinks below low, in steps; the default policy, adaptive, grows to the need at once";
-    always(
-        "policy",
-        "threshold",
-        "the default rule of the old tool",
-        why,
-    );
+    always("policy", "threshold", "the default rule of the old tool", why);
     let why = "changes the option `cores`; with `auto`, only containers with a `cpulimit` get more or less CPU";
     always("cpu.method", "vcpus", "the old tool changed cores", why);
     let why = "without max_memory, a container gets at most the memory of its own configuration, which the old tool may have reduced: \
@@ -304,10 +283,7 @@ fn for_tier(
     let lists = MEMBERS.map(|key| section.list::<VmId>(key));
     section.finish();
     let containers = lists.into_iter().flatten().flat_map(|list| list.value);
-    Tier {
-        profile,
-        containers: containers.collect(),
-    }
+    Tier { profile, containers: containers.collect() }
 }
 
 /// Gives each `selected` container the settings of its last tier, as the old tool did: as a profile, or in its own
@@ -316,11 +292,7 @@ fn assign_tiers(tiers: &[Tier], selected: &BTreeSet<VmId>, converter: &mut Conve
     let last: BTreeMap<_, _> = members(tiers).collect();
     let as_profiles = tiers.len() <= PROFILES;
     let mut without_profile = selected.clone();
-    for Tier {
-        profile,
-        containers,
-    } in tiers
-    {
+    for Tier { profile, containers } in tiers {
         let key = format!("profiles.{profile}");
         let has_settings = converter.draft.has(&key);
         if has_settings && as_profiles {
@@ -363,12 +335,7 @@ fn rule(section: &mut Section<'_>, owner: &str, converter: &mut Converter) {
     let keys: [(&'static str, &str, Text, Option<&str>); 8] = [
         ("cpu_upper_threshold", "cpu.high", percent, None),
         ("cpu_lower_threshold", "cpu.low", percent, None),
-        (
-            "memory_upper_threshold",
-            "memory.high",
-            percent,
-            Some(TMPFS),
-        ),
+        ("memory_upper_threshold", "memory.high", percent, Some(TMPFS)),
         ("memory_lower_threshold", "memory.low", percent, Some(TMPFS)),
         ("min_cores", "cpu.min", cores, None),
         ("max_cores", "cpu.max", cores, None),
@@ -428,8 +395,6 @@ fn select(selected: &[VmId], ignored: &[Spanned<VmId>], converter: &mut Converte
     if let Some(first) = ignored.first() {
         let ids: BTreeSet<VmId> = ignored.iter().map(|id| id.value).collect();
         let ids = listed(&Vec::from_iter(ids), VmId::to_string);
-        converter
-            .draft
-            .add(Value::new("select.exclude", ids, from(first)));
+        converter.draft.add(Value::new("select.exclude", ids, from(first)));
     }
 }

@@ -52,8 +52,7 @@ impl Converter {
         why: Option<&str>,
     ) {
         if let Some(old) = old {
-            self.draft
-                .add(Value::new(new, text(&old.value), from(old)).new_meaning(why));
+            self.draft.add(Value::new(new, text(&old.value), from(old)).new_meaning(why));
         }
     }
 
@@ -125,10 +124,7 @@ pub(super) const OLD_LIMITS: [&str; 4] = ["min_cores", "max_cores", "min_ram_mb"
 const BUILT_IN_LIMITS: [Option<(&str, &str)>; 4] = [
     None,
     Some(("8 cores", "the VM's configured cores")),
-    Some((
-        "512MiB",
-        "a quarter of the VM's memory, at least its balloon and 1GiB",
-    )),
+    Some(("512MiB", "a quarter of the VM's memory, at least its balloon and 1GiB")),
     Some(("16GiB", "the VM's configured memory")),
 ];
 
@@ -178,9 +174,7 @@ fn mode(root: &mut Section<'_>, converter: &mut Converter) {
     let mode = |dry_run: &Flag| if dry_run.0 { "recommend" } else { "auto" }.to_owned();
     let dry_run = root.value::<Flag>("dry_run");
     let why = "`vm-autoscale status` shows the changes, and `vm-autoscale apply VMID` makes them";
-    let why = dry_run
-        .as_ref()
-        .and_then(|dry_run| dry_run.value.0.then_some(why));
+    let why = dry_run.as_ref().and_then(|dry_run| dry_run.value.0.then_some(why));
     converter.value(dry_run.as_ref(), "profiles.default.mode", mode, why);
 }
 
@@ -191,11 +185,7 @@ fn thresholds(root: &mut Section<'_>, converter: &mut Converter) {
     converter.draft.add(policy.with_explanation(why));
     let mut section = root.section("scaling_thresholds");
     converter.thresholds(section.section("cpu"), "profiles.imported.cpu", None);
-    converter.thresholds(
-        section.section("ram"),
-        "profiles.imported.memory",
-        Some(CACHE),
-    );
+    converter.thresholds(section.section("ram"), "profiles.imported.memory", Some(CACHE));
     section.finish();
 }
 
@@ -203,12 +193,7 @@ fn hotplug(root: &mut Section<'_>, converter: &mut Converter) {
     let hotplug = root.value::<Flag>("auto_configure_hotplug");
     let why = "the agent sets CPU hotplug and virtio-mem or a ceiling once, instead of memory hotplug; each VM then needs one power cycle";
     let why = hotplug.as_ref().filter(|it| it.value.0).map(|_| why);
-    converter.value(
-        hotplug.as_ref(),
-        "profiles.imported.prepare",
-        |flag| flag.0.to_string(),
-        why,
-    );
+    converter.value(hotplug.as_ref(), "profiles.imported.prepare", |flag| flag.0.to_string(), why);
 }
 
 /// Converts the waits. The old agent measured once in `check_interval` and then changed one step at most; it waited
@@ -224,10 +209,7 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
     };
     let every = or(&interval, CHECK_INTERVAL);
     let after_change = every.max(or(&cooldown, SCALE_COOLDOWN)).ceil();
-    let down = (every * or(&cycles, LOW_CYCLES))
-        .max(after_change)
-        .min(DAY)
-        .ceil();
+    let down = (every * or(&cycles, LOW_CYCLES)).max(after_change).min(DAY).ceil();
 
     // Attribute the wait to the first of its old keys that the file sets.
     let written = [&cooldown, &interval, &cycles].into_iter().flatten().next();
@@ -240,12 +222,7 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
     // Report the old keys whose meaning has changed.
     if let Some(interval) = interval {
         let why = "the agent measures and decides every second; profiles.imported.cooldown.down sets the time before a shrink";
-        converter.line(
-            interval.place.line,
-            LineResult::NewMeaning,
-            &interval.path,
-            why,
-        );
+        converter.line(interval.place.line, LineResult::NewMeaning, &interval.path, why);
     }
     if let Some(cycles) = cycles {
         let why = "included in profiles.imported.cooldown.down, which is a time since the last change and not a number of measurements";
@@ -255,10 +232,9 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
 
 fn host_limits(mut section: Section<'_>, converter: &mut Converter) {
     let why = "limits growth only; VMs can still shrink. In addition, 2GiB stay available (host.reserve_memory)";
-    for (old, new) in [
-        ("max_host_cpu_percent", "host.max_cpu"),
-        ("max_host_ram_percent", "host.max_memory"),
-    ] {
+    for (old, new) in
+        [("max_host_cpu_percent", "host.max_cpu"), ("max_host_ram_percent", "host.max_memory")]
+    {
         let written = section.value::<Number>(old);
         converter.value(written.as_ref(), new, percent, Some(why));
     }
@@ -289,15 +265,10 @@ fn without_equivalent(root: &mut Section<'_>, converter: &mut Converter) {
         ),
     ] {
         let mut section = root.section(key);
-        let on = section
-            .value::<Flag>("enabled")
-            .is_some_and(|on| on.value.0);
+        let on = section.value::<Flag>("enabled").is_some_and(|on| on.value.0);
         if !section.is_empty() {
-            let why = if on {
-                why.to_owned()
-            } else {
-                format!("turned off in the old file; {why}")
-            };
+            let why =
+                if on { why.to_owned() } else { format!("turned off in the old file; {why}") };
             converter.line(section.place().line, LineResult::NotNeeded, key, why);
         }
     }

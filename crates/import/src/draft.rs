@@ -97,10 +97,7 @@ impl Value {
 
     /// Marks the value as incomplete: an admin has to do what `why` says.
     pub(super) fn incomplete(self, why: &str) -> Self {
-        Self {
-            result: LineResult::LeftOut,
-            ..self.with_explanation(why)
-        }
+        Self { result: LineResult::LeftOut, ..self.with_explanation(why) }
     }
 
     /// Hides the value in the report.
@@ -157,20 +154,18 @@ impl Draft {
         let below = format!("{key}.");
         let values = self.take(|value| value.key.starts_with(&below));
         for owner in owners {
-            self.values.extend(values.iter().map(|value| Value {
-                key: value.key.replacen(key, owner, 1),
-                ..value.clone()
-            }));
+            self.values.extend(
+                values
+                    .iter()
+                    .map(|value| Value { key: value.key.replacen(key, owner, 1), ..value.clone() }),
+            );
         }
     }
 
     /// Copies the values of the section `key` that the section `heir` lacks to it. The copies get no line in the report.
     pub(super) fn inherit(&mut self, key: &str, heir: &str) {
         let below = format!("{key}.");
-        let values = self
-            .values
-            .iter()
-            .filter(|value| value.key.starts_with(&below));
+        let values = self.values.iter().filter(|value| value.key.starts_with(&below));
         let copies = values.map(|value| Value {
             key: value.key.replacen(key, heir, 1),
             is_inherited: true,
@@ -188,10 +183,7 @@ impl Draft {
 
     /// Whether the file has a value at `key` or below it.
     pub(super) fn has(&self, key: &str) -> bool {
-        let mut rests = self
-            .values
-            .iter()
-            .filter_map(|value| value.key.strip_prefix(key));
+        let mut rests = self.values.iter().filter_map(|value| value.key.strip_prefix(key));
         rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
@@ -271,10 +263,7 @@ impl Draft {
         );
         for section in SECTIONS {
             let below = format!("{section}.");
-            let values = self
-                .values
-                .iter()
-                .filter(|value| value.key.starts_with(&below));
+            let values = self.values.iter().filter(|value| value.key.starts_with(&below));
             let values: Vec<_> = values.collect();
             if !values.is_empty() {
                 text.push('\n');
@@ -350,12 +339,7 @@ impl Value {
     }
 
     fn left_out(&self, why: &str) -> Line {
-        Line {
-            result: LineResult::LeftOut,
-            value: None,
-            why: Some(why.to_owned()),
-            ..self.line()
-        }
+        Line { result: LineResult::LeftOut, value: None, why: Some(why.to_owned()), ..self.line() }
     }
 }
 

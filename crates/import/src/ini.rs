@@ -25,9 +25,7 @@ pub(super) fn read(text: &str, converter: &mut Converter) -> Node {
             continue;
         }
         let own_indent = whole.len() - whole.trim_start().len();
-        let header = line
-            .strip_prefix('[')
-            .and_then(|rest| rest.strip_suffix(']'));
+        let header = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let pair = line.split_once(['=', ':']);
         let keys = match sections.last_mut().map(|section| &mut section.value.value) {
             Some(Value::Map(keys)) => Some(keys),
@@ -78,18 +76,6 @@ fn unquoted(value: &str) -> &str {
 }
 
 fn entry(key: &str, line: usize, value: Value) -> Entry {
-    let place = Place {
-        layer: ConfigLayer::Node,
-        line,
-        column: 1,
-    };
-    Entry {
-        key: key.to_owned(),
-        place,
-        value: Node {
-            place,
-            end: line,
-            value,
-        },
-    }
+    let place = Place { layer: ConfigLayer::Node, line, column: 1 };
+    Entry { key: key.to_owned(), place, value: Node { place, end: line, value } }
 }

@@ -104,11 +104,7 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
         str::from_utf8(bytes).map_err(|error| unreadable(vec![tree::not_utf8(bytes, error)]))?;
 
     let report = tree::Diagnostics::new(known_keys::<notify::Settings>);
-    let texts = [tree::Text {
-        layer: ConfigLayer::Node,
-        file,
-        text,
-    }];
+    let texts = [tree::Text { layer: ConfigLayer::Node, file, text }];
     let mut converter = Converter::default();
     let is_ini = ini::is_ini(text);
     let tree = if is_ini {
@@ -129,10 +125,7 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
         OldTool::Vms => convert::convert(root, options, &mut converter)?,
         OldTool::Containers => containers::convert(&root, is_ini, options, &mut converter),
     }
-    let Converter {
-        mut draft,
-        mut lines,
-    } = converter;
+    let Converter { mut draft, mut lines } = converter;
     for fault in report.finish(&texts).faults {
         draft.doubt();
         lines.push(Line::fault(fault));
@@ -145,11 +138,5 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
     lines.extend(draft.lines());
     // The sort is stable: findings of the same line keep their order.
     lines.sort_by_key(|line| line.line.unwrap_or(usize::MAX));
-    Ok(Import {
-        tool,
-        text,
-        secrets: draft.secrets(),
-        lines,
-        in_doubt: draft.is_in_doubt(),
-    })
+    Ok(Import { tool, text, secrets: draft.secrets(), lines, in_doubt: draft.is_in_doubt() })
 }

@@ -48,10 +48,8 @@ pub(super) fn hosts(section: Section<'_>, converter: &mut Converter) -> Vec<Host
     for (index, mut section) in section.subsections::<u32>("N", HOSTS) {
         let name = section.value::<Words>("name");
         let address = section.value::<Words>("host");
-        let ssh: Vec<_> = SSH
-            .into_iter()
-            .filter(|key| section.value::<Words>(key).is_some())
-            .collect();
+        let ssh: Vec<_> =
+            SSH.into_iter().filter(|key| section.value::<Words>(key).is_some()).collect();
         let mut why = "the agent runs on the node and does not use SSH".to_owned();
         if !ssh.is_empty() {
             why += &format!("; no longer used: {}", ssh.join(", "));
@@ -61,10 +59,8 @@ pub(super) fn hosts(section: Section<'_>, converter: &mut Converter) -> Vec<Host
             converter.line(section.place().line, LineResult::NotNeeded, &old, why);
         }
         if let Some(name) = name {
-            hosts.push(Host {
-                name: name.value.0,
-                address: address.map(|address| address.value.0),
-            });
+            hosts
+                .push(Host { name: name.value.0, address: address.map(|address| address.value.0) });
         }
         section.finish();
     }
@@ -111,10 +107,8 @@ pub(super) fn convert(
         match other_host(&machine, &hosts, &here) {
             Some((result, why)) => converter.line(place, result, &machine.path, why),
             None if !seen.insert(machine.id.value) => {
-                let why = format!(
-                    "VM {} is listed twice; the first entry is used",
-                    machine.id.value
-                );
+                let why =
+                    format!("VM {} is listed twice; the first entry is used", machine.id.value);
                 converter.not_understood(place, &machine.path, why);
             }
             None => {
@@ -134,10 +128,7 @@ fn cluster_node_names(hosts: &[Host], options: &Options) -> Result<BTreeSet<Stri
     let known: BTreeSet<String> = hosts.iter().map(|host| host.name.clone()).collect();
     let known: Vec<String> = known.into_iter().collect();
     if let Some(asked) = options.hosts.iter().find(|asked| !known.contains(asked)) {
-        return Err(ImportError::NoHost {
-            asked: asked.clone(),
-            known: printable_names(&known),
-        });
+        return Err(ImportError::NoHost { asked: asked.clone(), known: printable_names(&known) });
     }
     if !options.hosts.is_empty() {
         return Ok(options.hosts.iter().cloned().collect());
@@ -195,32 +186,21 @@ fn convert_one(machine: &mut Machine<'_>, converter: &mut Converter) -> bool {
     let mut limits = section.section("scaling_limits");
     if !enabled {
         let why = format!("scaling_enabled is not true: VM {id} is not selected");
-        converter.line(
-            machine.id.place.line,
-            LineResult::Carried,
-            &machine.path,
-            why,
-        );
+        converter.line(machine.id.place.line, LineResult::Carried, &machine.path, why);
         return false;
     }
 
     // Write the section `vms.ID`: the profile, the resources that are off, the thresholds and the limits.
     let owner = format!("vms.{id}");
-    converter
-        .draft
-        .comment_section(owner.clone(), &machine.path);
+    converter.draft.comment_section(owner.clone(), &machine.path);
     let value = |key: &str, text: &str, old: &str| {
-        let from = (
-            Some(machine.id.place.line),
-            format!("{}{old}", machine.path),
-        );
+        let from = (Some(machine.id.place.line), format!("{}{old}", machine.path));
         Value::new(format!("{owner}.{key}"), text, from)
     };
     converter.draft.add(value("profile", "imported", ""));
-    for (scaled, old, new) in [
-        (cpu, ".cpu_scaling", "cpu.method"),
-        (ram, ".ram_scaling", "memory.method"),
-    ] {
+    for (scaled, old, new) in
+        [(cpu, ".cpu_scaling", "cpu.method"), (ram, ".ram_scaling", "memory.method")]
+    {
         if !scaled {
             converter
                 .draft

@@ -70,11 +70,7 @@ impl Scalar for Words {
     }
 
     fn read(text: &str) -> Result<Self, Option<String>> {
-        if sanitize(text, TEXT_LENGTH) == text {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(None)
-        }
+        if sanitize(text, TEXT_LENGTH) == text { Ok(Self(text.to_owned())) } else { Err(None) }
     }
 
     fn show(&self) -> String {
@@ -88,13 +84,9 @@ mod tests {
 
     #[test]
     fn a_flag_accepts_the_boolean_words_of_the_python_predecessor() {
-        for (text, flag) in [
-            ("yes", true),
-            ("On", true),
-            ("TRUE", true),
-            ("off", false),
-            ("0", false),
-        ] {
+        for (text, flag) in
+            [("yes", true), ("On", true), ("TRUE", true), ("off", false), ("0", false)]
+        {
             assert_eq!(Flag::read(text), Ok(Flag(flag)), "{text}");
         }
         assert_eq!(Flag::read("maybe"), Err(None));
@@ -104,18 +96,9 @@ mod tests {
     fn a_number_that_could_mean_two_things_is_none() {
         assert_eq!(Number::read("16_384"), Ok(Number(16384.0)));
         assert_eq!(Number::read("0.5"), Ok(Number(0.5)));
-        for bad in [
-            "",
-            ".",
-            "010",
-            "-1",
-            "1e3",
-            "80%",
-            "nan",
-            "inf",
-            "1:30",
-            "999999999999999999999",
-        ] {
+        for bad in
+            ["", ".", "010", "-1", "1e3", "80%", "nan", "inf", "1:30", "999999999999999999999"]
+        {
             assert_eq!(Number::read(bad), Err(None), "{bad:?}");
         }
     }

@@ -32,18 +32,10 @@ pub enum LineResult {
 /// The number of lines for each result: `12 carried over, 3 new meaning, 1 left out`.
 pub fn counts(lines: &[Line]) -> String {
     let count = |result: &LineResult| lines.iter().filter(|line| line.result == *result).count();
-    let counted = LineResult::VARIANTS
-        .iter()
-        .map(|result| (count(result), result));
+    let counted = LineResult::VARIANTS.iter().map(|result| (count(result), result));
     let counted = counted.filter(|(number, _)| *number > 0);
-    let counted: Vec<_> = counted
-        .map(|(number, result)| format!("{number} {result}"))
-        .collect();
-    if counted.is_empty() {
-        "no settings".to_owned()
-    } else {
-        counted.join(", ")
-    }
+    let counted: Vec<_> = counted.map(|(number, result)| format!("{number} {result}")).collect();
+    if counted.is_empty() { "no settings".to_owned() } else { counted.join(", ") }
 }
 
 /// A line of the report, without secrets.
@@ -90,9 +82,7 @@ impl Line {
 
     /// The line as text, without a line break.
     pub fn text(&self) -> String {
-        let line = self
-            .line
-            .map_or_else(String::new, |line| format!("line {line}"));
+        let line = self.line.map_or_else(String::new, |line| format!("line {line}"));
         let mut text = format!("{:13}  {line:9}", self.result);
         if !self.old.is_empty() {
             text += &format!("  {}", self.old);

@@ -12,15 +12,8 @@ use vm_autoscale_config::tree::{Entry, Node, Value};
 
 /// The beginnings of the keys of `DEFAULT` that also count at the top level, where the samples of
 /// proxmox-lxc-autoscale show most of them. None of them can cause a change.
-const ALSO_AT_THE_TOP: [&str; 7] = [
-    IGNORED,
-    "gotify_",
-    "smtp_",
-    "uptime_kuma_",
-    "ssh_",
-    "proxmox_",
-    "use_remote_proxmox",
-];
+const ALSO_AT_THE_TOP: [&str; 7] =
+    [IGNORED, "gotify_", "smtp_", "uptime_kuma_", "ssh_", "proxmox_", "use_remote_proxmox"];
 
 pub(super) fn tidy(mut root: Node, tool: OldTool, converter: &mut Converter) -> Node {
     if let (OldTool::Containers, Value::Map(entries)) = (tool, &mut root.value) {
@@ -44,10 +37,7 @@ fn join_defaults(entries: &mut Vec<Entry>) {
             _ => entries.push(entry),
         }
     }
-    let new = |entry: &Entry| Entry {
-        key: DEFAULT.to_owned(),
-        ..entry.clone()
-    };
+    let new = |entry: &Entry| Entry { key: DEFAULT.to_owned(), ..entry.clone() };
     if let Some(mut section) = first.or_else(|| outside.first().map(new)) {
         inside.append(&mut outside);
         section.value.value = Value::Map(inside);

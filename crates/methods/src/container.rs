@@ -96,11 +96,7 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> MethodState {
 fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
     let container = vm.container.as_ref()?;
     let has_grown = vm.memory.total.get() > Some(vm.configured_options.memory);
-    let since = if has_grown {
-        container.under_pressure
-    } else {
-        container.squeezed
-    };
+    let since = if has_grown { container.under_pressure } else { container.squeezed };
     let until = since? + HOLD_AFTER_RECLAIM;
     (until > now).then_some(Reason::MemoryInUse { until })
 }

@@ -35,11 +35,7 @@ pub fn method_states(vm: &VmView, now: Moment) -> Vec<MethodState> {
         GuestKind::Qemu => &[
             Method::Vcpus,
             Method::Cpulimit,
-            if vm.memory.virtio_mem.is_some() {
-                Method::VirtioMem
-            } else {
-                Method::Balloon
-            },
+            if vm.memory.virtio_mem.is_some() { Method::VirtioMem } else { Method::Balloon },
             Method::Dimm,
         ],
         GuestKind::Lxc => &[Method::ContainerCpuLimit, Method::Limit, Method::Cores],
@@ -138,15 +134,10 @@ fn balloon(vm: &VmView) -> MethodState {
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.total.get().unwrap_or_default();
     // Returning memory does not go through Proxmox VE, which refuses a balloon above a pending `memory`.
-    let most = vm
-        .new_memory()
-        .map(|most| most.max(vm.configured_options.most_memory()));
+    let most = vm.new_memory().map(|most| most.max(vm.configured_options.most_memory()));
     let total = most.map_or(total, |most| most.min(total));
-    let offline_dimms = vm
-        .memory
-        .offline
-        .unwrap_or_default()
-        .saturating_sub(vm.memory.plugged_growth());
+    let offline_dimms =
+        vm.memory.offline.unwrap_or_default().saturating_sub(vm.memory.plugged_growth());
     let most_back = Mib::from_f64(has.as_f64() * BALLOON_SHRINK_FRACTION).max(BALLOON_SHRINK_LEAST);
     MethodState {
         method: Method::Balloon,
@@ -154,10 +145,7 @@ fn balloon(vm: &VmView) -> MethodState {
         position: balloon_position(vm).map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
         reach: Amount::Memory(
-            (total
-                .min(vm.memory.configured)
-                .saturating_sub(offline_dimms))
-            .max(has),
+            (total.min(vm.memory.configured).saturating_sub(offline_dimms)).max(has),
         ),
         stops: Stops::Every(BALLOON_GRAIN.into()),
         grow_at_most: None,
@@ -181,10 +169,7 @@ fn virtio_mem(vm: &VmView) -> MethodState {
         method: Method::VirtioMem,
         position: balloon_position(vm).map(|size| Amount::Memory(size + memory.plugged_growth())),
         reach: device.map_or(balloon.reach, |device| Amount::Memory(all + device.most)),
-        stops: Stops::Around {
-            grain: BALLOON_GRAIN.into(),
-            size: all.into(),
-        },
+        stops: Stops::Around { grain: BALLOON_GRAIN.into(), size: all.into() },
         ..balloon
     }
 }
@@ -203,10 +188,7 @@ fn dimms(vm: &VmView) -> MethodState {
     let in_balloon = total.saturating_sub(has);
     let last = vm.can.sizes.last();
     let last = last.map_or(has, |last| last.saturating_sub(in_balloon));
-    let stops = Stops::At {
-        totals: Arc::clone(&vm.can.sizes),
-        unusable: in_balloon,
-    };
+    let stops = Stops::At { totals: Arc::clone(&vm.can.sizes), unusable: in_balloon };
 
     // The page structures of a new DIMM may use at most half of the guest's available memory.
     let available = vm.memory.need.value().and_then(|need| need.available);
@@ -239,9 +221,7 @@ fn offline(vm: &VmView) -> Option<Reason> {
     match vm.memory.offline {
         Some(Mib::ZERO) => None,
         Some(offline) => Some(Reason::from(MethodObstacle::Offline(offline))),
-        None => Some(Reason::Unmeasured {
-            why: Missing::OnlineDimms,
-        }),
+        None => Some(Reason::Unmeasured { why: Missing::OnlineDimms }),
     }
 }
 

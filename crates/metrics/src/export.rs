@@ -99,11 +99,7 @@ impl Exporter {
 
 /// Replaces the file. node_exporter reads it as another user.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let how = WriteOptions {
-        mode: Some(0o644),
-        to_disk: false,
-        replace: true,
-    };
+    let how = WriteOptions { mode: Some(0o644), to_disk: false, replace: true };
     write_atomic(path, text.as_bytes(), how)
 }
 

@@ -43,11 +43,8 @@ impl Collector for Families {
             for direction in ["up", "down"] {
                 for outcome in Outcome::VARIANTS {
                     let count = self.changes.get(&[resource, direction, *outcome]);
-                    let labels = [
-                        ("resource", resource),
-                        ("direction", direction),
-                        ("outcome", *outcome),
-                    ];
+                    let labels =
+                        [("resource", resource), ("direction", direction), ("outcome", *outcome)];
                     ConstCounter::new(count.copied().unwrap_or(0))
                         .encode(family.encode_family(&labels)?)?;
                 }
@@ -55,10 +52,7 @@ impl Collector for Families {
         }
         guests(state, out)?;
         (state.failover.iter()).try_for_each(|answer| failover(answer, out))?;
-        state
-            .report
-            .iter()
-            .try_for_each(|report| needs(report, out))
+        state.report.iter().try_for_each(|report| needs(report, out))
     }
 }
 
@@ -71,16 +65,8 @@ fn agent(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
     let flag = |is: bool| f64::from(u8::from(is));
     let quorate = state.quorate.get().map(flag);
     let own = [
-        (
-            "start_time_seconds",
-            "When the agent started",
-            Some(seconds(state.agent.since)),
-        ),
-        (
-            "last_tick_timestamp_seconds",
-            "When the agent decided last",
-            Some(seconds(state.at)),
-        ),
+        ("start_time_seconds", "When the agent started", Some(seconds(state.agent.since))),
+        ("last_tick_timestamp_seconds", "When the agent decided last", Some(seconds(state.at))),
         (
             "check_interval_seconds",
             "How often the agent decides",
@@ -91,17 +77,9 @@ fn agent(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
             "Whether the current configuration file is active",
             Some(flag(state.agent.config_rejected.is_none())),
         ),
-        (
-            "paused",
-            "Whether an admin has paused all changes",
-            Some(flag(state.pause.is_some())),
-        ),
+        ("paused", "Whether an admin has paused all changes", Some(flag(state.pause.is_some()))),
         ("quorate", "Whether the cluster has quorum", quorate),
-        (
-            "releases_open",
-            "Releases that are not finished",
-            Some(state.releases.len() as f64),
-        ),
+        ("releases_open", "Releases that are not finished", Some(state.releases.len() as f64)),
     ];
     own.into_iter()
         .try_for_each(|(name, help, value)| gauge(out, name, help, [(Labels::new(), value)]))
@@ -142,21 +120,12 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
 
     tick_durations(ticks, out)?;
 
-    let slots = [
-        ("all", slots.all),
-        ("taken", slots.taken),
-        ("waiting", slots.waiting),
-    ];
+    let slots = [("all", slots.all), ("taken", slots.taken), ("waiting", slots.waiting)];
     let slots = slots.map(|(kind, count)| (vec![("state", kind.to_owned())], Some(count as f64)));
     gauge(out, "qm_slots", "Slots for qm", slots)?;
     let resident = Some(figures.resident.bytes() as f64);
     let help = "Memory that the agent occupies";
-    gauge(
-        out,
-        "resident_memory_bytes",
-        help,
-        [(Labels::new(), resident)],
-    )
+    gauge(out, "resident_memory_bytes", help, [(Labels::new(), resident)])
 }
 
 fn tick_durations(ticks: &TickTimes, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -178,11 +147,7 @@ fn problems(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error>
     let kinds: BTreeMap<VmId, GuestKind> = state.vms.iter().map(|vm| (vm.vmid, vm.kind)).collect();
     let problems = state.problems.iter().map(|problem| {
         let mut labels = vec![("what", problem.what.clone())];
-        labels.extend(
-            problem
-                .vm
-                .map(|vm| id(kinds.get(&vm).copied().unwrap_or_default(), vm)),
-        );
+        labels.extend(problem.vm.map(|vm| id(kinds.get(&vm).copied().unwrap_or_default(), vm)));
         (labels, Some(1.0))
     });
     let help = "Problems that were reported and have not ended";
@@ -194,17 +159,9 @@ fn node(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
     let bytes = |mib: vm_autoscale_model::Mib| mib.bytes() as f64;
     let used = host.cpu_used.get().map(|cores| cores.as_f64());
     let all = [
-        (
-            "host_cpus",
-            "Logical CPUs of the node",
-            Some(host.cpus.as_f64()),
-        ),
+        ("host_cpus", "Logical CPUs of the node", Some(host.cpus.as_f64())),
         ("host_cpu_used_cores", "CPU usage of the whole node", used),
-        (
-            "host_memory_bytes",
-            "Memory of the node",
-            Some(bytes(host.memory_total)),
-        ),
+        ("host_memory_bytes", "Memory of the node", Some(bytes(host.memory_total))),
         (
             "host_memory_available_bytes",
             "Memory of the node that is available",
@@ -221,11 +178,7 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
     let here = || state.vms.iter().filter(|vm| vm.node == state.node);
     let mut family = out.encode_descriptor("guest", "A managed VM", None, MetricType::Info)?;
     for vm in here() {
-        let labels = vec![
-            id(vm),
-            ("name", vm.name.to_string()),
-            ("node", vm.node.to_string()),
-        ];
+        let labels = vec![id(vm), ("name", vm.name.to_string()), ("node", vm.node.to_string())];
         // The labels of an info metric belong to its sample, not to a family.
         family.encode_info(&labels)?;
     }
@@ -235,9 +188,8 @@ fn guests(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
         let states: Vec<_> = here().map(|vm| (id(vm), vm.resource(resource))).collect();
         let key = resource.key();
         amounts(&states, (key, unit), out)?;
-        let ages = states
-            .iter()
-            .map(|(id, resource)| (vec![id.clone()], age(&resource.need, state.at)));
+        let ages =
+            states.iter().map(|(id, resource)| (vec![id.clone()], age(&resource.need, state.at)));
         gauge(
             out,
             &format!("{key}_reading_age_seconds"),
@@ -265,58 +217,29 @@ fn amounts(
     out: &mut DescriptorEncoder<'_>,
 ) -> Result<(), Error> {
     let mut family = |what: &str, help: &str, value: fn(&ResourceState) -> Option<Amount>| {
-        let values = states
-            .iter()
-            .map(|(id, state)| (vec![id.clone()], value(state).map(base)));
+        let values = states.iter().map(|(id, state)| (vec![id.clone()], value(state).map(base)));
         gauge(out, &format!("{key}_{what}_{unit}"), help, values)
     };
     family("need", "Need of the VM", |state| state.need.get())?;
-    family(
-        "allocation",
-        "Allocation of the VM, as read back",
-        |state| state.allocation.get(),
-    )?;
-    family(
-        "wanted",
-        "Size that the policy asks for, before limits",
-        |state| state.wanted,
-    )?;
+    family("allocation", "Allocation of the VM, as read back", |state| state.allocation.get())?;
+    family("wanted", "Size that the policy asks for, before limits", |state| state.wanted)?;
     let bounds = states.iter().flat_map(|(id, state)| {
-        [("min", state.min), ("max", state.max)].map(|(bound, value)| {
-            (
-                vec![id.clone(), ("bound", bound.to_owned())],
-                value.map(base),
-            )
-        })
+        [("min", state.min), ("max", state.max)]
+            .map(|(bound, value)| (vec![id.clone(), ("bound", bound.to_owned())], value.map(base)))
     });
-    gauge(
-        out,
-        &format!("{key}_limit_{unit}"),
-        "Minimum and maximum allocation of the VM",
-        bounds,
-    )
+    gauge(out, &format!("{key}_limit_{unit}"), "Minimum and maximum allocation of the VM", bounds)
 }
 
 /// The results of `vm-autoscale report` for all guests of the node.
 fn needs(report: &NeedReport, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
     let help = "When the agent compared the guests with their needs";
     let at = report.at.as_millis() as f64 / 1000.0;
-    gauge(
-        out,
-        "report_timestamp_seconds",
-        help,
-        [(Labels::new(), Some(at))],
-    )?;
+    gauge(out, "report_timestamp_seconds", help, [(Labels::new(), Some(at))])?;
     let verdicts = report.guests.iter().map(|guest| {
         let verdict = ("verdict", guest.verdict.to_string());
         (vec![id(guest.kind, guest.vmid), verdict], Some(1.0))
     });
-    gauge(
-        out,
-        "report_verdict",
-        "How the size of the guest compares with its need",
-        verdicts,
-    )?;
+    gauge(out, "report_verdict", "How the size of the guest compares with its need", verdicts)?;
 
     let mut family = |name: &str, help: &str, value: &dyn Fn(&GuestNeed) -> Option<f64>| {
         let values =
@@ -324,13 +247,9 @@ fn needs(report: &NeedReport, out: &mut DescriptorEncoder<'_>) -> Result<(), Err
         gauge(out, &format!("report_{name}"), help, values)
     };
     let help = "Memory that the node would get back at the recommended size";
-    family("freeable_bytes", help, &|guest| {
-        Some(guest.freed_mib.bytes() as f64)
-    })?;
+    family("freeable_bytes", help, &|guest| Some(guest.freed_mib.bytes() as f64))?;
     let help = "Memory that the node would get back without a power cycle";
-    family("freeable_live_bytes", help, &|guest| {
-        Some(guest.freed_live_mib.bytes() as f64)
-    })?;
+    family("freeable_live_bytes", help, &|guest| Some(guest.freed_live_mib.bytes() as f64))?;
     for (resource, unit) in [(Resource::Cpu, "cores"), (Resource::Memory, "bytes")] {
         let key = resource.key();
         let mut amount = |what: &str, help: &str, value: fn(&ResourceNeed) -> Option<f64>| {
@@ -339,11 +258,7 @@ fn needs(report: &NeedReport, out: &mut DescriptorEncoder<'_>) -> Result<(), Err
             })
         };
         amount("allocation", "Present size of the guest", |need| need.has)?;
-        amount(
-            "peak",
-            "Need of the busiest minute of up to 30 days",
-            |need| need.peak,
-        )?;
+        amount("peak", "Need of the busiest minute of up to 30 days", |need| need.peak)?;
         amount("sufficient", "Recommended size", |need| need.size)?;
         family(
             &format!("{key}_evidence_seconds"),
@@ -359,10 +274,8 @@ fn failover(failover: &Failover, out: &mut DescriptorEncoder<'_>) -> Result<(), 
     let takeovers = || {
         failover.nodes.iter().flat_map(|loss| {
             [("ha", &loss.ha), ("all", &loss.all)].map(|(guests, takeover)| {
-                let labels = vec![
-                    ("lost_node", loss.node.to_string()),
-                    ("guests", guests.to_owned()),
-                ];
+                let labels =
+                    vec![("lost_node", loss.node.to_string()), ("guests", guests.to_owned())];
                 (labels, takeover)
             })
         })
@@ -370,12 +283,7 @@ fn failover(failover: &Failover, out: &mut DescriptorEncoder<'_>) -> Result<(), 
     let answers = takeovers().flat_map(|(labels, takeover)| {
         FailoverAnswer::VARIANTS.iter().map(move |answer| {
             let labels = [labels.clone(), vec![("answer", answer.to_string())]].concat();
-            (
-                labels,
-                Some(f64::from(u8::from(
-                    *answer == takeover.answer && !takeover.unknown,
-                ))),
-            )
+            (labels, Some(f64::from(u8::from(*answer == takeover.answer && !takeover.unknown))))
         })
     });
     let help = "Whether the other nodes can take the guests of a lost node";

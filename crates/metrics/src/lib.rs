@@ -41,10 +41,7 @@ pub struct Counts {
 impl Counts {
     /// Counts from the next event in `directory` on.
     pub fn from_now(directory: &Path) -> Self {
-        Self {
-            place: events::end(directory).ok().flatten(),
-            changes: Changes::new(),
-        }
+        Self { place: events::end(directory).ok().flatten(), changes: Changes::new() }
     }
 
     /// Counts the events since the last call. Events that cannot be read are counted by a later call.
@@ -53,17 +50,13 @@ impl Counts {
             let is_all = news.lines.is_empty();
             self.place = news.end;
             for (_, line) in news.lines {
-                if let Ok(Event {
-                    kind: EventKind::Changed(done),
-                    ..
-                }) = serde_json::from_str(&line)
+                if let Ok(Event { kind: EventKind::Changed(done), .. }) =
+                    serde_json::from_str(&line)
                 {
                     let direction = if done.change.grows() { "up" } else { "down" };
                     let resource = done.change.method.resource().key();
-                    *self
-                        .changes
-                        .entry([resource, direction, done.outcome.word()])
-                        .or_default() += 1;
+                    *self.changes.entry([resource, direction, done.outcome.word()]).or_default() +=
+                        1;
                 }
             }
             if is_all {
@@ -89,10 +82,7 @@ pub fn open_metrics(state: &Arc<State>, counts: &Counts) -> String {
 /// The reasons why the agent cannot send metrics to some of the servers in `status_cfg`, one sentence each.
 pub fn skipped_servers(status_cfg: &str) -> Vec<String> {
     let servers = servers::parse(status_cfg);
-    servers
-        .iter()
-        .filter_map(servers::Server::skipped)
-        .collect()
+    servers.iter().filter_map(servers::Server::skipped).collect()
 }
 
 /// Converts OpenMetrics to Prometheus' text format, which node_exporter and `promtool check metrics` read. In this
@@ -144,11 +134,8 @@ mod tests {
         let here = state.vms[0].vmid.to_string();
         let counts = Counts::default();
         for text in [open_metrics(&state, &counts), servers::lines(&state)] {
-            let has = |vm: &str| {
-                ["/", "="]
-                    .iter()
-                    .any(|sign| text.contains(&format!("{sign}{vm}")))
-            };
+            let has =
+                |vm: &str| ["/", "="].iter().any(|sign| text.contains(&format!("{sign}{vm}")));
             assert!(has(&here) && !has("999"), "{text}");
         }
     }

@@ -26,19 +26,12 @@ pub(super) struct Server {
 /// The enabled servers in `status.cfg`.
 pub(super) fn parse(text: &str) -> Vec<Server> {
     let mut servers: Vec<Server> = Vec::new();
-    for line in text
-        .lines()
-        .filter(|line| !line.trim().is_empty() && !line.starts_with('#'))
-    {
+    for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
         // A line `TYPE: ID` starts a server. Indented lines are its options; an option without a value means 1.
         if let (true, Some(server)) = (line.starts_with([' ', '\t']), servers.last_mut()) {
-            let (key, value) = line
-                .trim()
-                .split_once(char::is_whitespace)
-                .unwrap_or((line.trim(), "1"));
-            server
-                .options
-                .insert(key.to_owned(), value.trim().to_owned());
+            let (key, value) =
+                line.trim().split_once(char::is_whitespace).unwrap_or((line.trim(), "1"));
+            server.options.insert(key.to_owned(), value.trim().to_owned());
         } else if let Some((kind, id)) = line.split_once(':') {
             servers.push(Server {
                 id: id.trim().to_owned(),
@@ -66,10 +59,8 @@ impl Server {
 
     /// The host and the port, with an IPv6 address in brackets.
     fn address(&self) -> String {
-        let (host, port) = (
-            self.get("server").unwrap_or_default(),
-            self.get("port").unwrap_or("8089"),
-        );
+        let (host, port) =
+            (self.get("server").unwrap_or_default(), self.get("port").unwrap_or("8089"));
         if host.contains(':') && !host.starts_with('[') {
             format!("[{host}]:{port}")
         } else {
@@ -79,10 +70,7 @@ impl Server {
 
     /// The URL for lines over HTTP.
     fn url(&self, protocol: &str) -> Result<Url, String> {
-        let prefix = self
-            .get("api-path-prefix")
-            .unwrap_or_default()
-            .trim_matches('/');
+        let prefix = self.get("api-path-prefix").unwrap_or_default().trim_matches('/');
         let base = format!("{protocol}://{}/{prefix}", self.address());
         let url = format!("{}/api/v2/write", base.trim_end_matches('/'));
         let [org, bucket] =
@@ -100,9 +88,7 @@ impl Server {
         if protocol == "udp" {
             let failed = |e: std::io::Error| e.to_string();
             let mut addresses = lookup_host(self.address()).await.map_err(failed)?;
-            let to = addresses
-                .next()
-                .ok_or("the server's host name resolves to no address")?;
+            let to = addresses.next().ok_or("the server's host name resolves to no address")?;
             let any = if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
             let socket = UdpSocket::bind(any).await.map_err(failed)?;
             socket.connect(to).await.map_err(failed)?;
@@ -114,10 +100,7 @@ impl Server {
 
         // All other protocols use the HTTP API of InfluxDB.
         let url = self.url(protocol)?;
-        let seconds = self
-            .get("timeout")
-            .and_then(|timeout| timeout.parse().ok())
-            .unwrap_or(1);
+        let seconds = self.get("timeout").and_then(|timeout| timeout.parse().ok()).unwrap_or(1);
         let mut client = reqwest::Client::builder().timeout(Duration::from_secs(seconds));
         #[cfg(feature = "tls")]
         if self.get("verify-certificate") == Some("0") {
@@ -126,11 +109,7 @@ impl Server {
         client = client.redirect(reqwest::redirect::Policy::none());
         // The error message must not contain the URL, which can include a token.
         let failed = |e: reqwest::Error| with_causes(&e.without_url());
-        let mut request = client
-            .build()
-            .map_err(failed)?
-            .post(url)
-            .body(lines.to_owned());
+        let mut request = client.build().map_err(failed)?.post(url).body(lines.to_owned());
         if let Some(token) = token {
             request = request.header("Authorization", format!("Token {}", token.trim()));
         }
@@ -215,17 +194,12 @@ mod tests {
         let text = "influxdb: db\n\tserver 10.0.0.9\n\tport 8086\n\tinfluxdbproto http\n\n\
             graphite: old\n\tserver 10.0.0.8\n\tport 2003\n\n# mine\ninfluxdb: off\n\tdisable 1\n\tserver x\n\tport 1\n";
         let servers = parse(text);
-        let seen: Vec<_> = servers
-            .iter()
-            .map(|server| (server.id.as_str(), server.get("port")))
-            .collect();
+        let seen: Vec<_> =
+            servers.iter().map(|server| (server.id.as_str(), server.get("port"))).collect();
         assert_eq!(seen, [("db", Some("8086")), ("old", Some("2003"))]);
         assert_eq!(servers[0].skipped(), None);
         let why = servers[1].skipped().unwrap();
-        assert!(
-            why.contains("old gets no metrics") && why.contains("graphite"),
-            "{why}"
-        );
+        assert!(why.contains("old gets no metrics") && why.contains("graphite"), "{why}");
         assert_eq!(parse("\tport 1\nnonsense\n"), []);
     }
 
@@ -272,10 +246,7 @@ mod tests {
     fn a_packet_holds_whole_lines_and_a_name_cannot_forge_a_field() {
         let line = format!("{}\n", "x".repeat(600));
         let parts = datagrams(&line.repeat(5));
-        assert_eq!(
-            parts.iter().map(String::len).collect::<Vec<_>>(),
-            [1202, 1202, 601]
-        );
+        assert_eq!(parts.iter().map(String::len).collect::<Vec<_>>(), [1202, 1202, 601]);
         assert_eq!(tag("a b,c=1"), "a\\ b\\,c\\=1");
     }
 }

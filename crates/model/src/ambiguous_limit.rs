@@ -64,29 +64,22 @@ impl AmbiguousLimits {
     /// The limits of `own` and of its windows that are ambiguous for a guest with the options `configured`.
     pub(super) fn find(own: &VmSettings, configured: &ConfiguredOptions) -> Self {
         let size = configured.unprepared();
-        let windows = own.schedule.iter().map(|window| {
-            (
-                [window.sets.cpu_min, window.sets.cpu_max],
-                &window.sets.relative,
-            )
-        });
+        let windows = own
+            .schedule
+            .iter()
+            .map(|window| ([window.sets.cpu_min, window.sets.cpu_max], &window.sets.relative));
         let mut found = Self::default();
         for (cpu, relative) in
             std::iter::once(([own.cpu.min, own.cpu.max], &own.relative)).chain(windows)
         {
-            found.cpu = found
-                .cpu
-                .or_else(|| AmbiguousLimit::of_cpu(cpu, relative, size.cpu_size()?));
+            found.cpu =
+                found.cpu.or_else(|| AmbiguousLimit::of_cpu(cpu, relative, size.cpu_size()?));
             let bare = [relative.bare_memory_min, relative.bare_memory_max];
-            found.memory = found
-                .memory
-                .or(AmbiguousLimit::of_memory(bare, size.most_memory()));
+            found.memory = found.memory.or(AmbiguousLimit::of_memory(bare, size.most_memory()));
         }
         Self {
             cpu: found.cpu.filter(|_| own.cpu.method != CpuMethod::Off),
-            memory: found
-                .memory
-                .filter(|_| own.memory.method != MemoryMethod::Off),
+            memory: found.memory.filter(|_| own.memory.method != MemoryMethod::Off),
         }
     }
 
@@ -183,10 +176,7 @@ mod tests {
         own.relative.bare_memory_max = own.memory.max;
         let resolved = own.for_guest(&VM);
         let again = resolved.for_guest(&VM);
-        assert_eq!(
-            (again.memory.method, again.cpu.method),
-            (MemoryMethod::Off, CpuMethod::Auto)
-        );
+        assert_eq!((again.memory.method, again.cpu.method), (MemoryMethod::Off, CpuMethod::Auto));
         assert_eq!(again.why_off(Resource::Memory), FixedBy::AmbiguousLimit);
         assert_eq!(Limits::new(&own, &VM).memory_max, Mib::gib(4));
 

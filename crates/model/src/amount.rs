@@ -130,9 +130,6 @@ mod tests {
             let amount = Amount::Cpu(Cores::from_f64(cores));
             amount.to_string()
         });
-        assert_eq!(
-            text,
-            ["0.5 cores", "1 core", "1 core", "1 core", "1.01 cores"]
-        );
+        assert_eq!(text, ["0.5 cores", "1 core", "1 core", "1 core", "1.01 cores"]);
     }
 }

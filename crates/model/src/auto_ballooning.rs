@@ -44,11 +44,7 @@ impl AutoBallooning {
 impl MemoryView {
     /// By the active configuration.
     pub fn auto_ballooning(&self) -> AutoBallooning {
-        AutoBallooning::of(
-            self.configured,
-            self.balloon.configured,
-            self.balloon.shares,
-        )
+        AutoBallooning::of(self.configured, self.balloon.configured, self.balloon.shares)
     }
 }
 

@@ -39,9 +39,8 @@ impl TryFrom<String> for Percentage {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let number = text
-            .strip_suffix('%')
-            .map(|number| number.strip_suffix(' ').unwrap_or(number));
+        let number =
+            text.strip_suffix('%').map(|number| number.strip_suffix(' ').unwrap_or(number));
         let digits = number.filter(|number| number.bytes().all(|b| b.is_ascii_digit()));
         match digits.map(str::parse) {
             Some(Ok(percent @ 1..=10_000)) => Ok(Self(percent)),
@@ -58,10 +57,7 @@ impl From<Percentage> for String {
 
 /// A minimum or a maximum as an admin writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(
-    untagged,
-    expecting = "expected a number, or a percentage such as \"150%\""
-)]
+#[serde(untagged, expecting = "expected a number, or a percentage such as \"150%\"")]
 #[schemars(inline)]
 pub enum Bound<T> {
     /// Cores or MiB.
@@ -159,11 +155,7 @@ impl RelativeLimits {
         let size = unprepared.most_memory().min(balloon);
         let most = |percentage: Percentage| {
             let most = percentage.of_memory(size);
-            if most >= size {
-                most.max(balloon)
-            } else {
-                most
-            }
+            if most >= size { most.max(balloon) } else { most }
         };
         *min = min.or_else(|| Some(self.memory_min?.of_memory(size)));
         *max = max.or(self.memory_max.map(most));
@@ -193,18 +185,9 @@ impl AdminLimits {
     /// Replaces the limits of the resources that `new` names. A range without ends removes them, as `auto` removes
     /// the method.
     pub fn update(&mut self, new: Self) {
-        self.cpu_method = new
-            .cpu_method
-            .or(self.cpu_method)
-            .filter(|it| *it != CpuMethod::Auto);
-        self.cpu = new
-            .cpu
-            .or(self.cpu)
-            .filter(|it| it.min.or(it.max).is_some());
-        self.memory = new
-            .memory
-            .or(self.memory)
-            .filter(|it| it.min.or(it.max).is_some());
+        self.cpu_method = new.cpu_method.or(self.cpu_method).filter(|it| *it != CpuMethod::Auto);
+        self.cpu = new.cpu.or(self.cpu).filter(|it| it.min.or(it.max).is_some());
+        self.memory = new.memory.or(self.memory).filter(|it| it.min.or(it.max).is_some());
     }
 
     /// Those values of `own` that these limits replace by other ones.
@@ -261,16 +244,11 @@ impl fmt::Display for AdminLimits {
     /// `cpu.min 2 cores, cpu.max 200%`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [
-            self.cpu
-                .and_then(|cpu| Some(format!("cpu.min {}", cpu.min?))),
-            self.cpu
-                .and_then(|cpu| Some(format!("cpu.max {}", cpu.max?))),
-            self.cpu_method
-                .map(|method| format!("cpu.method {}", <&str>::from(method))),
-            self.memory
-                .and_then(|memory| Some(format!("memory.min {}", memory.min?))),
-            self.memory
-                .and_then(|memory| Some(format!("memory.max {}", memory.max?))),
+            self.cpu.and_then(|cpu| Some(format!("cpu.min {}", cpu.min?))),
+            self.cpu.and_then(|cpu| Some(format!("cpu.max {}", cpu.max?))),
+            self.cpu_method.map(|method| format!("cpu.method {}", <&str>::from(method))),
+            self.memory.and_then(|memory| Some(format!("memory.min {}", memory.min?))),
+            self.memory.and_then(|memory| Some(format!("memory.max {}", memory.max?))),
         ];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
@@ -308,14 +286,8 @@ impl VmSettings {
             [&mut memory.min, &mut memory.max],
         );
         for window in &mut own.schedule {
-            let Overrides {
-                cpu_min,
-                cpu_max,
-                memory_min,
-                memory_max,
-                relative,
-                ..
-            } = &mut window.sets;
+            let Overrides { cpu_min, cpu_max, memory_min, memory_max, relative, .. } =
+                &mut window.sets;
             relative.fill(configured, [cpu_min, cpu_max], [memory_min, memory_max]);
         }
         Cow::Owned(own)
@@ -329,20 +301,15 @@ mod tests {
 
     fn limits(json: &str, configured: ConfiguredOptions) -> Limits {
         let mut own = VmSettings::default();
-        serde_json::from_str::<AdminLimits>(json)
-            .unwrap()
-            .apply(&mut own);
+        serde_json::from_str::<AdminLimits>(json).unwrap().apply(&mut own);
         Limits::new(&own, &configured)
     }
 
     #[test]
     fn a_prepared_vm_has_the_limits_that_it_had_before() {
         let shares = r#"{"cpu": {"min": 2, "max": "150%"}, "memory": {"max": "150%"}}"#;
-        let plain = ConfiguredOptions {
-            max_vcpus: 3,
-            memory: Mib::gib(8),
-            ..ConfiguredOptions::default()
-        };
+        let plain =
+            ConfiguredOptions { max_vcpus: 3, memory: Mib::gib(8), ..ConfiguredOptions::default() };
         let prepared = ConfiguredOptions {
             max_vcpus: 5,
             vcpus: Some(3),
@@ -352,14 +319,8 @@ mod tests {
             ..plain
         };
         let before = limits(shares, plain);
-        assert_eq!(
-            (before.cpu_min, before.cpu_max),
-            (Cores::whole(2), Cores::whole(5))
-        );
-        assert_eq!(
-            (before.memory_min, before.memory_max),
-            (Mib::gib(2), Mib::gib(12))
-        );
+        assert_eq!((before.cpu_min, before.cpu_max), (Cores::whole(2), Cores::whole(5)));
+        assert_eq!((before.memory_min, before.memory_max), (Mib::gib(2), Mib::gib(12)));
         assert_eq!(limits(shares, prepared), before);
     }
 
@@ -370,10 +331,7 @@ mod tests {
             memory: Mib(512),
             ..ConfiguredOptions::default()
         };
-        assert_eq!(
-            limits(r#"{"cpu": {"min": "50%", "max": "200%"}}"#, all),
-            limits("{}", all)
-        );
+        assert_eq!(limits(r#"{"cpu": {"min": "50%", "max": "200%"}}"#, all), limits("{}", all));
     }
 
     #[test]

@@ -79,10 +79,7 @@ pub struct Setting {
 
 impl Setting {
     pub fn new(option: &str, value: impl fmt::Display) -> Self {
-        Self {
-            option: option.to_owned(),
-            value: value.to_string(),
-        }
+        Self { option: option.to_owned(), value: value.to_string() }
     }
 
     /// The option that the setting changes, and its value; `None` for `--delete`.

@@ -349,9 +349,6 @@ mod tests {
             is_pending: true,
         };
         let json = serde_json::to_string(&record).unwrap();
-        assert_eq!(
-            serde_json::from_str::<CommandRecord>(&json).unwrap(),
-            record
-        );
+        assert_eq!(serde_json::from_str::<CommandRecord>(&json).unwrap(), record);
     }
 }

@@ -42,14 +42,8 @@ pub type SizeValue = Option<u64>;
 
 impl SizeOption {
     /// All options. `shares` comes before `balloon`, because `qm set` needs this order.
-    pub const ALL: [Self; 6] = [
-        Self::Vcpus,
-        Self::Cpulimit,
-        Self::Memory,
-        Self::Shares,
-        Self::Balloon,
-        Self::Cores,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Vcpus, Self::Cpulimit, Self::Memory, Self::Shares, Self::Balloon, Self::Cores];
 
     /// The name of the option in Proxmox VE.
     pub const fn name(self) -> &'static str {
@@ -184,8 +178,7 @@ impl ConfiguredOptions {
 
     /// The `balloon` of a VM, if it is less than all memory.
     pub fn balloon_minimum(&self) -> Option<Mib> {
-        self.balloon
-            .filter(|least| Mib::ZERO < *least && *least < self.memory)
+        self.balloon.filter(|least| Mib::ZERO < *least && *least < self.memory)
     }
 
     /// The CPUs with which the guest starts, or the CPU limit of a container without `cores`; `None` if it has neither.
@@ -200,9 +193,7 @@ impl ConfiguredOptions {
     /// `balloon: 0` means that the VM has none. The balloon can be above `memory` while a larger `memory` is pending.
     pub fn most_memory(&self) -> Mib {
         let is_fixed = |balloon: &Mib| self.shares == Some(0) && *balloon > Mib::ZERO;
-        self.balloon
-            .filter(is_fixed)
-            .map_or(self.memory, |size| size.min(self.memory))
+        self.balloon.filter(is_fixed).map_or(self.memory, |size| size.min(self.memory))
     }
 
     /// The options that `release` restores, in this order. `memory` of a VM has a step of its own: a release lowers it
@@ -289,15 +280,9 @@ mod tests {
             memory: Mib(512),
             ..ConfiguredOptions::default()
         };
-        let vm = ConfiguredOptions {
-            shares: Some(0),
-            ..ConfiguredOptions::default()
-        };
+        let vm = ConfiguredOptions { shares: Some(0), ..ConfiguredOptions::default() };
         for (settings, written) in [
-            (
-                container,
-                r#"{"kind":"lxc","cores":null,"cpulimit":null,"memory":512}"#,
-            ),
+            (container, r#"{"kind":"lxc","cores":null,"cpulimit":null,"memory":512}"#),
             (
                 vm,
                 r#"{"kind":"qemu","max_vcpus":0,"vcpus":null,"balloon":null,"shares":0,"cpulimit":null,"memory":0}"#,

@@ -224,10 +224,7 @@ impl Event {
             | EventKind::HostLimit { .. }
             | EventKind::ProgramKilled { .. }
             | EventKind::BreakerOpened { .. } => Severity::Warning,
-            EventKind::Degraded {
-                what: Problem::Killed(_),
-                ..
-            } => Severity::Error,
+            EventKind::Degraded { what: Problem::Killed(_), .. } => Severity::Error,
             EventKind::Degraded { .. } | EventKind::Deselected { .. } => Severity::Warning,
             EventKind::ConfigRejected { .. } => Severity::Error,
         }

@@ -108,10 +108,7 @@ impl Settings {
         {
             return None;
         }
-        if registered
-            .iter()
-            .any(|tag| self.profile_of_tag(tag).is_some())
-        {
+        if registered.iter().any(|tag| self.profile_of_tag(tag).is_some()) {
             return Some(IgnoredTag::RegisteredOptIn);
         }
         let own = match self.opt_in(vm) {
@@ -124,8 +121,7 @@ impl Settings {
             return Some(IgnoredTag::Billed);
         }
         let size = vm.member.size.as_ref()?;
-        size.exceeds_a_maximum(&own)
-            .then_some(IgnoredTag::MaximumBelowSize)
+        size.exceeds_a_maximum(&own).then_some(IgnoredTag::MaximumBelowSize)
     }
 }
 
@@ -181,19 +177,9 @@ mod tests {
             ("no-autoscale", false, capped, None),
             ("autoscale no-autoscale", false, plain, None),
             ("autoscale no-autoscale", false, billed, Some(Billed)),
-            (
-                "autoscale no-autoscale",
-                false,
-                capped,
-                Some(MaximumBelowSize),
-            ),
+            ("autoscale no-autoscale", false, capped, Some(MaximumBelowSize)),
             ("no-autoscale", true, capped, Some(MaximumBelowSize)),
-            (
-                "autoscale! no-autoscale",
-                false,
-                plain,
-                Some(RegisteredOptIn),
-            ),
+            ("autoscale! no-autoscale", false, plain, Some(RegisteredOptIn)),
             ("no-autoscale!", true, capped, None),
             ("autoscale! no-autoscale!", false, billed, None),
         ] {
@@ -210,34 +196,17 @@ mod tests {
         fn limit(own: &mut VmSettings, size: &mut GuestSize, by: Actor) {
             let (least, most) = (Cores::whole(1), Cores::whole(8));
             own.allow.cpu.max = Some(Span { least, most });
-            size.limits.cpu = Some(UserLimit {
-                min: None,
-                max: Some(least),
-                until: None,
-                by,
-            });
+            size.limits.cpu = Some(UserLimit { min: None, max: Some(least), until: None, by });
         }
         fn manage(size: &mut GuestSize, gib: u64) {
             let max = Some(Bound::Size(Mib::gib(gib)));
             size.limits.admin.memory = Some(RequestedLimits { min: None, max });
         }
         let cases: [(&str, Change, bool); 11] = [
-            (
-                "growth",
-                |own, _| own.relative.cpu_max = percent(200),
-                false,
-            ),
+            ("growth", |own, _| own.relative.cpu_max = percent(200), false),
             ("half", |own, _| own.relative.memory_max = percent(50), true),
-            (
-                "the vCPUs",
-                |own, _| own.cpu.max = Some(Cores::whole(4)),
-                false,
-            ),
-            (
-                "less memory",
-                |own, _| own.memory.max = Some(Mib::gib(3)),
-                true,
-            ),
+            ("the vCPUs", |own, _| own.cpu.max = Some(Cores::whole(4)), false),
+            ("less memory", |own, _| own.memory.max = Some(Mib::gib(3)), true),
             (
                 "the CPU limit",
                 |own, size| {
@@ -265,10 +234,7 @@ mod tests {
                         days: Days::ALL,
                         from: TimeOfDay::new(0, 0).unwrap(),
                         to: TimeOfDay::new(6, 0).unwrap(),
-                        sets: Overrides {
-                            cpu_max: Some(Cores::whole(2)),
-                            ..Overrides::default()
-                        },
+                        sets: Overrides { cpu_max: Some(Cores::whole(2)), ..Overrides::default() },
                     });
                 },
                 true,
@@ -282,11 +248,7 @@ mod tests {
                 },
                 false,
             ),
-            (
-                "root's limit",
-                |own, size| limit(own, size, Actor::Root),
-                true,
-            ),
+            ("root's limit", |own, size| limit(own, size, Actor::Root), true),
             (
                 "a user's limit",
                 |own, size| limit(own, size, Actor::Pve("alice@pve".to_owned())),

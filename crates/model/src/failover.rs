@@ -276,12 +276,8 @@ impl Failover {
 
     /// The first node with the worst of the answers that matter. A certain `no` is worse than an unknown answer.
     pub fn worst(&self) -> Option<(&NodeName, &Takeover)> {
-        let all = self
-            .nodes
-            .iter()
-            .map(|loss| (&loss.node, self.main_of(loss)));
-        all.rev()
-            .max_by_key(|(_, it)| (it.answer, !it.unknown, it.lacks_mib))
+        let all = self.nodes.iter().map(|loss| (&loss.node, self.main_of(loss)));
+        all.rev().max_by_key(|(_, it)| (it.answer, !it.unknown, it.lacks_mib))
     }
 
     /// The worst answer for the HA guests of any node.

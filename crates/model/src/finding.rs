@@ -73,11 +73,7 @@ pub struct Viewer {
 
 impl Viewer {
     /// The user who may see everything.
-    pub const ROOT: Self = Self {
-        only_guests: None,
-        node: true,
-        secrets: true,
-    };
+    pub const ROOT: Self = Self { only_guests: None, node: true, secrets: true };
     /// The replacement of a text that the user may not read.
     pub const HIDDEN: &str = "hidden, because it can name a guest on which you have no VM.Audit";
 
@@ -106,11 +102,7 @@ impl Viewer {
 impl Default for Viewer {
     /// The user who may see nothing.
     fn default() -> Self {
-        Self {
-            only_guests: Some(BTreeSet::new()),
-            node: false,
-            secrets: false,
-        }
+        Self { only_guests: Some(BTreeSet::new()), node: false, secrets: false }
     }
 }
 

@@ -64,20 +64,13 @@ impl Format {
 
     /// Whether the data have their version in a field `version` of their own. All others get the key `format`.
     const fn has_version_field(self) -> bool {
-        matches!(
-            self,
-            Self::Facts | Self::Report | Self::State | Self::Learned
-        )
+        matches!(self, Self::Facts | Self::Report | Self::State | Self::Learned)
     }
 
     /// The version of a file with the text `json`.
     pub fn version_of(self, json: impl AsRef<[u8]>) -> u64 {
         let header: Header = serde_json::from_slice(json.as_ref()).unwrap_or_default();
-        let version = if self.has_version_field() {
-            header.version
-        } else {
-            header.format
-        };
+        let version = if self.has_version_field() { header.version } else { header.format };
         version.as_u64().unwrap_or(1)
     }
 
@@ -187,17 +180,11 @@ mod tests {
         for (text, found) in [(r#"{"format":2}"#, 2), (r#"{"version":"","format":0}"#, 0)] {
             let unknown = UnknownFormat { found, known: 1 };
             assert_eq!(Format::Event.check(text), Err(unknown));
-            assert!(matches!(
-                Started::decode(text),
-                Err(DecodeError::Unknown(_))
-            ));
+            assert!(matches!(Started::decode(text), Err(DecodeError::Unknown(_))));
         }
         for text in ["", "{\"format\":2", "{}", "7"] {
             assert_eq!(Format::Event.check(text), Ok(()));
-            assert!(matches!(
-                Started::decode(text),
-                Err(DecodeError::Damaged(_))
-            ));
+            assert!(matches!(Started::decode(text), Err(DecodeError::Damaged(_))));
         }
     }
 }

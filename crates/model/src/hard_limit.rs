@@ -31,9 +31,7 @@ pub struct ContainerLimits {
 impl ContainerLimits {
     /// The hard limit for `size` if a gap may reach up to `maximum`; without one, the container has no gap.
     pub fn with_gap(size: Mib, maximum: Option<Mib>) -> Mib {
-        maximum.map_or(size, |maximum| {
-            (size + gap_above(size)).min(maximum).max(size)
-        })
+        maximum.map_or(size, |maximum| (size + gap_above(size)).min(maximum).max(size))
     }
 
     /// The hard limit that the container must get, if it has another one. `maximum` is as for [`Self::with_gap`]. A hard limit
@@ -74,11 +72,7 @@ mod tests {
                 in_file: Mib(size),
                 configured: Mib(configured),
             };
-            assert_eq!(
-                limits.next_hard_limit(maximum.map(Mib)),
-                next.map(Mib),
-                "{what}"
-            );
+            assert_eq!(limits.next_hard_limit(maximum.map(Mib)), next.map(Mib), "{what}");
         }
     }
 }

@@ -14,10 +14,7 @@ pub struct Identity<'a> {
 
 impl<'a> Identity<'a> {
     pub fn new(uuid: &'a Option<String>, uid: &'a Option<String>) -> Self {
-        Self {
-            uuid: uuid.as_deref(),
-            uid: uid.as_deref(),
-        }
+        Self { uuid: uuid.as_deref(), uid: uid.as_deref() }
     }
 
     /// Whether the guest has any identifier.

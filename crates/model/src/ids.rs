@@ -46,11 +46,9 @@ impl TryFrom<u32> for VmId {
     fn try_from(n: u32) -> Result<Self, InvalidId> {
         match n {
             100..=999_999_999 => Ok(Self(n)),
-            _ => Err(InvalidId {
-                what: "a VMID",
-                expected: "100 to 999999999",
-                got: n.to_string(),
-            }),
+            _ => {
+                Err(InvalidId { what: "a VMID", expected: "100 to 999999999", got: n.to_string() })
+            }
         }
     }
 }
@@ -64,18 +62,12 @@ impl From<VmId> for u32 {
 impl FromStr for VmId {
     type Err = InvalidId;
     fn from_str(s: &str) -> Result<Self, InvalidId> {
-        let bad = || InvalidId {
-            what: "a VMID",
-            expected: "100 to 999999999",
-            got: sanitize(s, 20),
-        };
+        let bad =
+            || InvalidId { what: "a VMID", expected: "100 to 999999999", got: sanitize(s, 20) };
         if !s.bytes().all(|b| b.is_ascii_digit()) || s.starts_with('0') {
             return Err(bad());
         }
-        s.parse::<u32>()
-            .ok()
-            .and_then(|n| Self::try_from(n).ok())
-            .ok_or_else(bad)
+        s.parse::<u32>().ok().and_then(|n| Self::try_from(n).ok()).ok_or_else(bad)
     }
 }
 
@@ -186,11 +178,8 @@ pub fn sanitize(raw: &str, max: usize) -> String {
         c.is_control()
             || matches!(c, '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
     };
-    let mut text: String = raw
-        .chars()
-        .take(max)
-        .map(|c| if unsafe_to_print(c) { '?' } else { c })
-        .collect();
+    let mut text: String =
+        raw.chars().take(max).map(|c| if unsafe_to_print(c) { '?' } else { c }).collect();
     if raw.chars().nth(max).is_some() {
         text.pop();
         text.push('…');
@@ -219,16 +208,7 @@ mod tests {
     #[test]
     fn a_vmid_is_a_number_from_100_without_leading_zero() {
         assert_eq!("101".parse::<VmId>().unwrap().get(), 101);
-        for bad in [
-            "99",
-            "0101",
-            "",
-            "1000000000",
-            "-101",
-            "+101",
-            "101 ",
-            "１０１",
-        ] {
+        for bad in ["99", "0101", "", "1000000000", "-101", "+101", "101 ", "１０１"] {
             assert!(bad.parse::<VmId>().is_err(), "{bad:?}");
         }
     }
@@ -241,16 +221,11 @@ mod tests {
         );
         // Every character with the property Bidi_Control (Unicode 16.0, PropList.txt).
         let marks = ['\u{61c}', '\u{200e}', '\u{200f}'].into_iter();
-        let marks = marks
-            .chain('\u{202a}'..='\u{202e}')
-            .chain('\u{2066}'..='\u{2069}');
+        let marks = marks.chain('\u{202a}'..='\u{202e}').chain('\u{2066}'..='\u{2069}');
         for mark in marks {
             assert_eq!(sanitize(&format!("a{mark}b"), 10), "a?b", "{mark:?}");
         }
-        assert_eq!(
-            VmName::new(&"x".repeat(70)).as_str().chars().count(),
-            NAME_MAX
-        );
+        assert_eq!(VmName::new(&"x".repeat(70)).as_str().chars().count(), NAME_MAX);
     }
 
     #[test]

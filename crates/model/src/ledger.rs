@@ -85,10 +85,8 @@ impl Budget {
     /// The reason why `resource` must not grow at `now`; `None` if the budget is not used up.
     pub fn used_up(&self, spent: &BudgetUse, resource: Resource, now: Moment) -> Option<Reason> {
         // If both budgets are used up, the reason names the month, because it ends later.
-        let periods = [
-            (self.per_month, spent.month, Per::Month),
-            (self.per_day, spent.day, Per::Day),
-        ];
+        let periods =
+            [(self.per_month, spent.month, Per::Month), (self.per_day, spent.day, Per::Day)];
         periods.into_iter().find_map(|(budget, since, per)| {
             let budget = budget.filter(|_| since.until > now)?;
             let (used, hour, unit) = match resource {
@@ -224,10 +222,7 @@ mod tests {
         assert!(new("2026-01-01", "2027-01-02").is_err());
         assert_eq!(new("2028-01-01", "2028-12-31").unwrap().days().count(), 366);
         let month = |first, last| new(first, last).unwrap().month();
-        assert_eq!(
-            month("2026-02-01", "2026-02-28").as_deref(),
-            Some("2026-02")
-        );
+        assert_eq!(month("2026-02-01", "2026-02-28").as_deref(), Some("2026-02"));
         assert_eq!(month("2026-02-01", "2026-02-27"), None);
     }
 
@@ -238,10 +233,7 @@ mod tests {
                 until: Moment::from_millis(until),
                 used: Consumption { core_ms: 0, mib_s },
             };
-            BudgetUse {
-                day: since(day, 1),
-                month: since(month, 10),
-            }
+            BudgetUse { day: since(day, 1), month: since(month, 10) }
         };
         let mut sum = spent(200, 900);
         sum.add(&spent(100, 900), Moment::from_millis(100));

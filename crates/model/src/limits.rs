@@ -70,12 +70,8 @@ impl Limits {
         configured: &ConfiguredOptions,
     ) -> Self {
         if settings.memory.min.is_none() && settings.relative.memory_min.is_none() {
-            let balloon = base_of_minimum(configured, settings)
-                .balloon
-                .unwrap_or_default();
-            self.memory_min = self
-                .memory_min
-                .min(least_memory(configured.kind).max(balloon));
+            let balloon = base_of_minimum(configured, settings).balloon.unwrap_or_default();
+            self.memory_min = self.memory_min.min(least_memory(configured.kind).max(balloon));
         }
         self
     }
@@ -110,10 +106,9 @@ impl VmSettings {
         let own = self.for_guest(configured);
         let windows = own.schedule.iter().map(|window| &window.sets);
         match resource {
-            Resource::Cpu => windows
-                .map(|sets| sets.cpu_max)
-                .fold(own.cpu.max, Ord::max)
-                .map(Amount::Cpu),
+            Resource::Cpu => {
+                windows.map(|sets| sets.cpu_max).fold(own.cpu.max, Ord::max).map(Amount::Cpu)
+            }
             Resource::Memory => windows
                 .map(|sets| sets.memory_max)
                 .fold(own.memory.max, Ord::max)
@@ -127,10 +122,9 @@ impl VmSettings {
         let own = self.for_guest(configured);
         let windows = own.schedule.iter().map(|window| &window.sets);
         match resource {
-            Resource::Cpu => windows
-                .map(|sets| sets.cpu_min)
-                .fold(own.cpu.min, Ord::max)
-                .map(Amount::Cpu),
+            Resource::Cpu => {
+                windows.map(|sets| sets.cpu_min).fold(own.cpu.min, Ord::max).map(Amount::Cpu)
+            }
             Resource::Memory => windows
                 .map(|sets| sets.memory_min)
                 .fold(own.memory.min, Ord::max)
@@ -150,10 +144,7 @@ fn default_cpu_max(settings: &VmSettings, configured: &ConfiguredOptions) -> Cor
     }
     let moves_limit = matches!(settings.cpu.method, CpuMethod::Auto | CpuMethod::Cpulimit);
     let limit = configured.cpulimit.filter(|_| moves_limit);
-    let size = configured
-        .cpu_size()
-        .unwrap_or(all)
-        .min(limit.unwrap_or(all));
+    let size = configured.cpu_size().unwrap_or(all).min(limit.unwrap_or(all));
     size.max(settings.cpu.min.unwrap_or(size)).min(all)
 }
 
@@ -196,22 +187,13 @@ mod tests {
         let settings = VmSettings::default();
         let memory = |configured| {
             let limits = Limits::new(&settings, &configured);
-            assert_eq!(
-                (limits.cpu_min, limits.cpu_max),
-                (Cores::whole(1), Cores::whole(8))
-            );
+            assert_eq!((limits.cpu_min, limits.cpu_max), (Cores::whole(1), Cores::whole(8)));
             (limits.memory_min, limits.memory_max)
         };
         assert_eq!(memory(configured(64, None)), (Mib::gib(16), Mib::gib(64)));
         assert_eq!(memory(configured(2, None)), (Mib::gib(1), Mib::gib(2)));
-        assert_eq!(
-            memory(configured(16, Some(Mib::gib(8)))),
-            (Mib::gib(8), Mib::gib(16))
-        );
-        let small = ConfiguredOptions {
-            memory: Mib(512),
-            ..configured(1, None)
-        };
+        assert_eq!(memory(configured(16, Some(Mib::gib(8)))), (Mib::gib(8), Mib::gib(16)));
+        let small = ConfiguredOptions { memory: Mib(512), ..configured(1, None) };
         let mut more = settings.clone();
         more.memory.max = Some(Mib::gib(8));
         assert_eq!(Limits::new(&more, &small).memory_min, Mib(512));
@@ -238,14 +220,8 @@ mod tests {
 
     #[test]
     fn a_guest_that_is_chosen_in_a_group_keeps_its_size_unless_it_is_prepared() {
-        let mut settings = VmSettings {
-            chosen: Chosen::InGroup,
-            ..VmSettings::default()
-        };
-        let mut vm = ConfiguredOptions {
-            shares: Some(0),
-            ..configured(16, Some(Mib::gib(8)))
-        };
+        let mut settings = VmSettings { chosen: Chosen::InGroup, ..VmSettings::default() };
+        let mut vm = ConfiguredOptions { shares: Some(0), ..configured(16, Some(Mib::gib(8))) };
         let most = |settings: &VmSettings, vm| {
             let limits = Limits::new(settings, &vm);
             (limits.cpu_max.as_f64(), limits.memory_max)

@@ -114,9 +114,7 @@ impl LiveSizes {
         };
         let Change { vm, method, .. } = *change;
         let is_lasting = if change.grows() {
-            self.configured
-                .get(&vm)
-                .is_none_or(|configured| size > *configured)
+            self.configured.get(&vm).is_none_or(|configured| size > *configured)
         } else {
             !matches!(change.reason, Reason::ReclaimedForNode { .. })
         };
@@ -125,11 +123,7 @@ impl LiveSizes {
             method,
             size,
             is_lasting,
-            moving_at: if change.grows() {
-                self.moving.get(&vm).copied()
-            } else {
-                None
-            },
+            moving_at: if change.grows() { self.moving.get(&vm).copied() } else { None },
         })
     }
 }

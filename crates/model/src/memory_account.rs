@@ -80,14 +80,8 @@ impl MemoryAccount {
     /// such memory for as long as it needs it, so it must also leave enough for each VM that an admin may start.
     pub fn left_for(&self, vm: VmId, deflates: bool) -> Mib {
         let stopped = self.stopped.iter().filter(|_| deflates);
-        let others = self
-            .peaks
-            .iter()
-            .chain(stopped)
-            .filter(|(other, _)| **other != vm);
-        (self.capacity - others.map(|(_, peak)| Size::from(*peak)).sum())
-            .max(Size::ZERO)
-            .to_mib()
+        let others = self.peaks.iter().chain(stopped).filter(|(other, _)| **other != vm);
+        (self.capacity - others.map(|(_, peak)| Size::from(*peak)).sum()).max(Size::ZERO).to_mib()
     }
 
     /// Whether `vm`, of the configured `size`, can take more than the node has left for it. The capacity varies with the node's own use,
@@ -116,10 +110,7 @@ impl MemoryAccount {
     /// The account if the VMs that have only just stopped stay off.
     #[must_use]
     pub fn without_restarts(&self) -> Self {
-        Self {
-            just_stopped: Mib::ZERO,
-            ..self.clone()
-        }
+        Self { just_stopped: Mib::ZERO, ..self.clone() }
     }
 
     /// Whether `vm` can have `size` only if the VMs that have only just stopped stay off.

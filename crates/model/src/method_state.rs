@@ -138,9 +138,7 @@ impl Stops {
             }
             Self::At { totals, unusable } => {
                 let (totals, stop) = usable(totals, *unusable);
-                let steps = totals
-                    .windows(2)
-                    .map(|pair| stop(&pair[1]) - stop(&pair[0]));
+                let steps = totals.windows(2).map(|pair| stop(&pair[1]) - stop(&pair[0]));
                 let steps = steps.filter(|step| *step > Size::ZERO);
                 steps.fold(Size::INFINITE, Size::min)
             }
@@ -157,10 +155,7 @@ impl Stops {
 
 /// The totals above `unusable`, and the function that turns one of them into a stop.
 fn usable(totals: &[Mib], unusable: Mib) -> (&[Mib], impl Fn(&Mib) -> Size + Copy) {
-    let too_small = totals
-        .iter()
-        .take_while(|total| **total <= unusable)
-        .count();
+    let too_small = totals.iter().take_while(|total| **total <= unusable).count();
     let stop = move |total: &Mib| Size::from(total.saturating_sub(unusable));
     (&totals[too_small..], stop)
 }
@@ -170,9 +165,5 @@ fn is_between(size: Size, from: Size, to: Size) -> bool {
 }
 
 fn positive(step: Size) -> Size {
-    if step > Size::ZERO {
-        step
-    } else {
-        Size::INFINITE
-    }
+    if step > Size::ZERO { step } else { Size::INFINITE }
 }

@@ -52,13 +52,8 @@ impl Reason {
     /// Whether a guest at its memory limit has enough for its `need`, and lacks only the free margin that the
     /// agent would give it. Such a guest is nearly full, but not starved.
     pub fn lacks_only_margin(&self, need: Option<Amount>) -> bool {
-        let (Self::AtMax {
-            max: limit, wants, ..
-        }
-        | Self::AtCeiling {
-            ceiling: limit,
-            wants,
-        }) = self
+        let (Self::AtMax { max: limit, wants, .. } | Self::AtCeiling { ceiling: limit, wants }) =
+            self
         else {
             return false;
         };
@@ -103,16 +98,10 @@ impl VmSettings {
                 method => return method != MemoryMethod::Off,
             },
         };
-        let always = (
-            [self.cpu.min, self.cpu.max],
-            [self.memory.min, self.memory.max],
-        );
+        let always = ([self.cpu.min, self.cpu.max], [self.memory.min, self.memory.max]);
         let windows = self.schedule.iter().map(|window| {
             let sets = &window.sets;
-            (
-                [sets.cpu_min, sets.cpu_max],
-                [sets.memory_min, sets.memory_max],
-            )
+            ([sets.cpu_min, sets.cpu_max], [sets.memory_min, sets.memory_max])
         });
         windows.chain([always]).any(|(cpu, memory)| {
             let [min, max] = match resource {

@@ -38,10 +38,7 @@ impl Outcome {
 
     /// Whether the value has reached its target, or is on its way there.
     pub fn is_on_course(&self) -> bool {
-        matches!(
-            self,
-            Self::Applied | Self::Partial(OutcomeCause::StillMoving { .. })
-        )
+        matches!(self, Self::Applied | Self::Partial(OutcomeCause::StillMoving { .. }))
     }
 
     /// Whether the real value changed.

@@ -82,9 +82,7 @@ impl Plan {
 
     fn verdict_index(&self, vm: VmId, resource: Resource) -> Option<usize> {
         let key = |verdict: &Verdict| (verdict.vm, verdict.resource);
-        self.verdicts
-            .binary_search_by_key(&(vm, resource), key)
-            .ok()
+        self.verdicts.binary_search_by_key(&(vm, resource), key).ok()
     }
 }
 
@@ -170,10 +168,7 @@ impl Change {
         matches!(
             self.reason,
             Reason::UnusedGrowth
-                | Reason::ReclaimedForNode {
-                    cause: Some(crate::ReclaimCause::Pause),
-                    ..
-                }
+                | Reason::ReclaimedForNode { cause: Some(crate::ReclaimCause::Pause), .. }
         )
     }
 

@@ -50,19 +50,14 @@ impl PressureGauge {
         let seconds = activity.span.as_secs_f64();
         let (intervals, time) = self.paging;
         self.paging = if activity.pages as f64 > PAGING * seconds {
-            (
-                intervals.saturating_add(1),
-                time.saturating_add(activity.span),
-            )
+            (intervals.saturating_add(1), time.saturating_add(activity.span))
         } else {
             Default::default()
         };
         // One long interval does not tell a burst from a rate.
         let is_paging = self.paging.0 >= 2 && self.paging.1 >= LASTS;
         let waits = |fraction: f64| {
-            activity
-                .stalled
-                .is_some_and(|time| time.as_secs_f64() > fraction * seconds)
+            activity.stalled.is_some_and(|time| time.as_secs_f64() > fraction * seconds)
         };
         if is_little_available(activity.need, activity.available) {
             is_paging || waits(STALLS)
@@ -99,10 +94,7 @@ mod tests {
 
     #[test]
     fn paging_counts_once_it_lasts_and_only_with_little_available_memory() {
-        assert_eq!(
-            of_vm(700, 2, &[600, 600, 600, 0]),
-            [false, false, true, false]
-        );
+        assert_eq!(of_vm(700, 2, &[600, 600, 600, 0]), [false, false, true, false]);
         assert_eq!(of_vm(13_000, 2, &[60_000; 4]), [false; 4]);
     }
 

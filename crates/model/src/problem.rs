@@ -247,14 +247,8 @@ mod tests {
             (Problem::HostFull(Resource::Memory), "host-memory"),
             (Problem::AtMax(vm, Resource::Cpu), "vm-101-cpu-max"),
             (Problem::AtCeiling(vm, Resource::Cpu), "vm-101-cpu-ceiling"),
-            (
-                Problem::NoFailoverFit(vm, Resource::Cpu),
-                "vm-101-cpu-failover",
-            ),
-            (
-                Problem::Unmeasured(vm, Resource::Memory),
-                "vm-101-memory-unmeasured",
-            ),
+            (Problem::NoFailoverFit(vm, Resource::Cpu), "vm-101-cpu-failover"),
+            (Problem::Unmeasured(vm, Resource::Memory), "vm-101-memory-unmeasured"),
             (Problem::KeptSmall(vm, Resource::Cpu), "vm-101-cpu-reduced"),
             (Problem::Unreadable(vm), "vm-101-unreadable"),
             (Problem::Program(vm), "vm-101-program"),
@@ -269,10 +263,7 @@ mod tests {
             (Problem::Failover(FailoverRisk::Memory), "failover"),
             (Problem::Failover(FailoverRisk::Quorum), "failover-quorum"),
             (Problem::Failover(FailoverRisk::Start), "failover-start"),
-            (
-                Problem::NodeOffline("pve-3".parse().unwrap()),
-                "offline-pve-3",
-            ),
+            (Problem::NodeOffline("pve-3".parse().unwrap()), "offline-pve-3"),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),
             (Problem::SaveGuard, "save-guard"),
@@ -280,10 +271,7 @@ mod tests {
             (Problem::Pause, "pause"),
             (Problem::SharedFiles, "shared-files"),
             (Problem::Facts(vm), "vm-101-facts"),
-            (
-                Problem::ChangeBlocked(vm, Resource::Memory),
-                "vm-101-memory-blocked",
-            ),
+            (Problem::ChangeBlocked(vm, Resource::Memory), "vm-101-memory-blocked"),
             (Problem::Channel("ops-chat".to_owned()), "notify-ops-chat"),
         ];
         for (problem, word) in words {
@@ -291,10 +279,7 @@ mod tests {
             assert_eq!(Problem::from(word.to_owned()), problem);
         }
         for word in ["", "vm-101", "vm-x-cpu-max", "vm-101-disk-max", "host-"] {
-            assert_eq!(
-                Problem::from(word.to_owned()),
-                Problem::Other(word.to_owned())
-            );
+            assert_eq!(Problem::from(word.to_owned()), Problem::Other(word.to_owned()));
         }
     }
 }

@@ -199,10 +199,7 @@ impl fmt::Display for Percent {
     /// `80 %`, `92.5 %`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = format!("{:.1}", f64::from(self.0) / 100.0);
-        f.pad(&format!(
-            "{} %",
-            text.trim_end_matches('0').trim_end_matches('.')
-        ))
+        f.pad(&format!("{} %", text.trim_end_matches('0').trim_end_matches('.')))
     }
 }
 
@@ -210,10 +207,7 @@ impl FromStr for Percent {
     type Err = QuantityError;
     /// `80%` or `80 %`, 0 to 100.
     fn from_str(s: &str) -> Result<Self, QuantityError> {
-        let bad = || QuantityError {
-            expected: "a percentage such as 80%",
-            got: s.to_owned(),
-        };
+        let bad = || QuantityError { expected: "a percentage such as 80%", got: s.to_owned() };
         let number = s.trim().strip_suffix('%').ok_or_else(bad)?.trim_end();
         let value: f64 = number.parse().map_err(|_| bad())?;
         if (0.0..=100.0).contains(&value) {
@@ -232,9 +226,7 @@ impl Serialize for Percent {
 
 impl<'de> Deserialize<'de> for Percent {
     fn deserialize<D: serde::Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        String::deserialize(d)?
-            .parse()
-            .map_err(serde::de::Error::custom)
+        String::deserialize(d)?.parse().map_err(serde::de::Error::custom)
     }
 }
 
@@ -288,9 +280,7 @@ mod tests {
         ];
         assert_eq!(
             shown,
-            [
-                "4", "0.5", "3.27", "768 MiB", "2.5 GiB", "16 GiB", "80 %", "92.5 %", "4", "1.5"
-            ]
+            ["4", "0.5", "3.27", "768 MiB", "2.5 GiB", "16 GiB", "80 %", "92.5 %", "4", "1.5"]
         );
     }
 

@@ -111,16 +111,8 @@ impl<T> Reading<T> {
         match (self, other) {
             (
                 Self::Known { value, at, source },
-                Reading::Known {
-                    value: second,
-                    at: second_at,
-                    ..
-                },
-            ) => Reading::Known {
-                value: (value, second),
-                at: at.min(second_at),
-                source,
-            },
+                Reading::Known { value: second, at: second_at, .. },
+            ) => Reading::Known { value: (value, second), at: at.min(second_at), source },
             (Self::Unknown(why), _) | (_, Reading::Unknown(why)) => Reading::Unknown(why),
         }
     }
@@ -128,22 +120,14 @@ impl<T> Reading<T> {
     /// Converts the value and keeps the time and the source.
     pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Reading<U> {
         match self {
-            Self::Known { value, at, source } => Reading::Known {
-                value: f(value),
-                at,
-                source,
-            },
+            Self::Known { value, at, source } => Reading::Known { value: f(value), at, source },
             Self::Unknown(why) => Reading::Unknown(why),
         }
     }
 
     pub fn as_ref(&self) -> Reading<&T> {
         match self {
-            Self::Known { value, at, source } => Reading::Known {
-                value,
-                at: *at,
-                source: *source,
-            },
+            Self::Known { value, at, source } => Reading::Known { value, at: *at, source: *source },
             Self::Unknown(why) => Reading::Unknown(why.clone()),
         }
     }

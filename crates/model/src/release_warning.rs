@@ -57,8 +57,7 @@ impl Released {
 
     /// Adds the sentences of `warnings` to [`Self::attention`].
     pub fn warn(&mut self, warnings: impl IntoIterator<Item = ReleaseWarning>) {
-        self.attention
-            .extend(warnings.into_iter().map(|warning| warning.to_string()));
+        self.attention.extend(warnings.into_iter().map(|warning| warning.to_string()));
     }
 }
 

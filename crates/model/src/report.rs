@@ -279,12 +279,8 @@ impl NeedReport {
     /// Sets the figures about overcommit of `node`, from the `capacity` in the state of its agent.
     pub fn set_overcommit(&mut self, node: &NodeName, capacity: Option<crate::MemoryCapacity>) {
         self.overcommit.retain(|it| it.node != *node);
-        let (node, figures) = (
-            node.clone(),
-            capacity.and_then(|capacity| capacity.overcommit),
-        );
-        self.overcommit
-            .extend(figures.map(|memory| NodeOvercommit { node, memory }));
+        let (node, figures) = (node.clone(), capacity.and_then(|capacity| capacity.overcommit));
+        self.overcommit.extend(figures.map(|memory| NodeOvercommit { node, memory }));
         self.overcommit.sort_by(|a, b| a.node.cmp(&b.node));
     }
 
@@ -305,10 +301,7 @@ impl NeedReport {
 
     /// The number of guests that are shown with `verdict`.
     pub fn count(&self, verdict: SizeVerdict) -> usize {
-        self.guests
-            .iter()
-            .filter(|guest| guest.shown_verdict() == verdict)
-            .count()
+        self.guests.iter().filter(|guest| guest.shown_verdict() == verdict).count()
     }
 
     /// Orders the guests and computes the totals, after a change of `guests`.
@@ -319,20 +312,13 @@ impl NeedReport {
                 SizeVerdict::Idle => SizeVerdict::Oversized,
                 other => other,
             };
-            (
-                urgency,
-                Reverse((guest.freed_mib, guest.excess())),
-                guest.vmid,
-            )
+            (urgency, Reverse((guest.freed_mib, guest.excess())), guest.vmid)
         });
         let running = || (self.guests.iter()).filter(|g| g.verdict != SizeVerdict::Stopped);
         self.totals = NeedTotals {
             guests: self.guests.len(),
             starved: self.count(SizeVerdict::Starved),
-            memory_mib: running()
-                .filter_map(|g| g.memory.has)
-                .map(Mib::from_f64)
-                .sum(),
+            memory_mib: running().filter_map(|g| g.memory.has).map(Mib::from_f64).sum(),
             excess_mib: running().map(GuestNeed::excess).sum(),
             freed_mib: running().map(|g| g.freed_mib).sum(),
             freed_live_mib: running().map(|g| g.freed_live_mib).sum(),

@@ -125,10 +125,7 @@ impl ScalingRange {
     /// Removes the name of another guest from the range of `vm`, unless the reader `sees` that guest.
     pub fn name_only(&mut self, vm: VmId, sees: impl Fn(VmId) -> bool) {
         if let Some(Hindrance::NodeLacksMemory { obstacle, .. }) = &mut self.hindrance
-            && obstacle
-                .auto_ballooned
-                .take_if(|other| !sees(*other))
-                .is_some()
+            && obstacle.auto_ballooned.take_if(|other| !sees(*other)).is_some()
         {
             self.text = self.sentence(vm);
         }

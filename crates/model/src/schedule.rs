@@ -146,10 +146,7 @@ impl Days {
         match word {
             "weekdays" => Some(Self::WEEKDAYS),
             "weekend" => Some(Self::WEEKEND),
-            _ => NAMES
-                .iter()
-                .position(|name| *name == word)
-                .map(|day| Self(1 << day)),
+            _ => NAMES.iter().position(|name| *name == word).map(|day| Self(1 << day)),
         }
     }
 
@@ -169,10 +166,8 @@ impl fmt::Display for Days {
             return f.pad("every day");
         }
         let named = NAMES.iter().enumerate();
-        let named: Vec<&str> = named
-            .filter(|(day, _)| self.0 & (1 << day) != 0)
-            .map(|(_, name)| *name)
-            .collect();
+        let named: Vec<&str> =
+            named.filter(|(day, _)| self.0 & (1 << day) != 0).map(|(_, name)| *name).collect();
         f.pad(&named.join(" "))
     }
 }
@@ -272,11 +267,7 @@ impl Window {
         if !self.days.has(date.weekday()) {
             return None;
         }
-        let ends = if self.to > self.from {
-            date
-        } else {
-            date.tomorrow().ok()?
-        };
+        let ends = if self.to > self.from { date } else { date.tomorrow().ok()? };
         let (opens, closes) = (zone.on(date, self.from)?, zone.on(ends, self.to)?);
         (opens < closes).then_some((opens, closes))
     }

@@ -148,17 +148,11 @@ fn embed(schema: &mut Value, definition: &Value) {
 }
 
 fn forms(schema: &Value) -> impl Iterator<Item = &Value> {
-    FORMS
-        .into_iter()
-        .filter_map(|list| schema[list].as_array())
-        .flatten()
+    FORMS.into_iter().filter_map(|list| schema[list].as_array()).flatten()
 }
 
 /// The keys of an object in all of its forms.
 fn keys(schema: &Value) -> BTreeSet<&String> {
-    let own = schema["properties"]
-        .as_object()
-        .into_iter()
-        .flat_map(Map::keys);
+    let own = schema["properties"].as_object().into_iter().flat_map(Map::keys);
     own.chain(forms(schema).flat_map(keys)).collect()
 }

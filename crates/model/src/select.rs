@@ -117,12 +117,7 @@ pub struct Candidate<'a> {
 impl<'a> Candidate<'a> {
     /// A guest of which only the number and the tags are known.
     pub fn new(id: VmId, tags: &'a [String]) -> Self {
-        Self {
-            id,
-            name: "",
-            tags,
-            member: Membership::default(),
-        }
+        Self { id, name: "", tags, member: Membership::default() }
     }
 }
 
@@ -311,19 +306,11 @@ mod tests {
             (vec![range.clone()], "", Some(ByName), ByName),
             (vec![range.clone()], "autoscale", None, ByTag),
             (vec![], "autoscale", Some(InGroup), InGroup),
-            (
-                vec![range, id(101).into()],
-                "autoscale",
-                Some(InGroup),
-                ByName,
-            ),
+            (vec![range, id(101).into()], "autoscale", Some(InGroup), ByName),
         ] {
             let mut settings = Settings::default();
             settings.select.vms = entries;
-            let limits = crate::UserLimits {
-                chosen: stored,
-                ..Default::default()
-            };
+            let limits = crate::UserLimits { chosen: stored, ..Default::default() };
             let own = settings.after_opt_in(&vm(&[tag.to_owned()], &[])).unwrap();
             assert_eq!(own.with_limits(&limits).chosen, chosen, "{tag} {stored:?}");
         }
@@ -333,10 +320,7 @@ mod tests {
     fn a_tag_opts_in_as_a_whole_or_with_the_name_of_a_profile() {
         let mut settings = Settings::default();
         settings.select.tags = vec!["x".to_owned()];
-        let fast = VmSettings {
-            profile: "fast".to_owned(),
-            ..VmSettings::default()
-        };
+        let fast = VmSettings { profile: "fast".to_owned(), ..VmSettings::default() };
         settings.profiles.insert("fast".to_owned(), fast);
         for (tag, profile) in [
             ("x", Some("default")),
@@ -372,27 +356,14 @@ mod tests {
     #[test]
     fn limits_of_the_admins_file_hold_whatever_a_tag_says() {
         let mut settings = Settings::default();
-        let big = VmSettings {
-            profile: "big".to_owned(),
-            priority: 1000,
-            ..VmSettings::default()
-        };
+        let big = VmSettings { profile: "big".to_owned(), priority: 1000, ..VmSettings::default() };
         settings.profiles.insert("big".to_owned(), big);
-        let own = VmSettings {
-            priority: 1,
-            ..VmSettings::default()
-        };
+        let own = VmSettings { priority: 1, ..VmSettings::default() };
         let by_profile = ["default", "big"].map(|name| {
-            let own = VmSettings {
-                profile: name.to_owned(),
-                ..own.clone()
-            };
+            let own = VmSettings { profile: name.to_owned(), ..own.clone() };
             (name.to_owned(), Ok(Box::new(own)))
         });
-        let entry = crate::VmEntry {
-            profile: None,
-            by_profile: BTreeMap::from(by_profile),
-        };
+        let entry = crate::VmEntry { profile: None, by_profile: BTreeMap::from(by_profile) };
         settings.vms.insert(id(101), entry);
         let tags = ["autoscale-big".to_owned()];
         let Selection::Managed(own) = settings.selection(&vm(&tags, &[])) else {

@@ -75,10 +75,7 @@ pub struct VmEntry {
 
 /// Whether a guest is managed.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a selection is matched at once, and never stored"
-)]
+#[expect(clippy::large_enum_variant, reason = "a selection is matched at once, and never stored")]
 pub enum Selection<'a> {
     /// The guest did not opt in, or is excluded.
     No,
@@ -373,8 +370,7 @@ impl HostLimits {
         if self.is_reserve_written {
             self.reserve_memory
         } else {
-            self.reserve_memory
-                .min(Mib((total.0 / 16).next_multiple_of(128)))
+            self.reserve_memory.min(Mib((total.0 / 16).next_multiple_of(128)))
         }
     }
 }
@@ -452,13 +448,7 @@ impl Settings {
         }
         let has_only_minimums = self.settings_of(id, None).is_ok_and(|own| {
             let ends = |it: &VmSettings| {
-                (
-                    it.prepare,
-                    it.cpu.max,
-                    it.relative.cpu_max,
-                    it.memory.max,
-                    it.relative.memory_max,
-                )
+                (it.prepare, it.cpu.max, it.relative.cpu_max, it.memory.max, it.relative.memory_max)
             };
             own.has_minimum() && self.profiles.get(&own.profile).map(ends) == Some(ends(own))
         });
@@ -474,10 +464,8 @@ impl Settings {
         tagged: Option<&str>,
     ) -> Result<&VmSettings, String> {
         let entry = self.vms.get(&vm);
-        let profile = entry
-            .and_then(|entry| entry.profile.as_deref())
-            .or(tagged)
-            .unwrap_or("default");
+        let profile =
+            entry.and_then(|entry| entry.profile.as_deref()).or(tagged).unwrap_or("default");
         let missing = || format!("the tag selects the profile {profile:?}, which does not exist");
         match entry {
             None => self.profiles.get(profile).ok_or_else(missing),
@@ -508,9 +496,7 @@ impl Settings {
         rests.find_map(|rest| match rest {
             "" => Some("default"),
             // An unrelated tag can begin with the same text, so the profile must exist.
-            _ => rest
-                .strip_prefix('-')
-                .filter(|profile| self.profiles.contains_key(*profile)),
+            _ => rest.strip_prefix('-').filter(|profile| self.profiles.contains_key(*profile)),
         })
     }
 }

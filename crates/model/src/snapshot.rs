@@ -205,9 +205,7 @@ pub struct VmView {
 impl VmView {
     /// The state of `method`, if the guest has it.
     pub fn method(&self, method: Method) -> Option<&MethodState> {
-        self.methods
-            .iter()
-            .find(|state| state.method.includes(method))
+        self.methods.iter().find(|state| state.method.includes(method))
     }
 
     pub fn kind(&self) -> GuestKind {
@@ -322,10 +320,7 @@ impl CpuUsage {
             span: Duration::ZERO,
             mean: self.samples.last().map_or(self.mean, |last| last.mean),
         };
-        Self {
-            samples: vec![sample],
-            ..*self
-        }
+        Self { samples: vec![sample], ..*self }
     }
 }
 
@@ -395,11 +390,7 @@ impl MemoryView {
     /// The memory that QEMU gives the guest now: what its balloon leaves, or all memory without a balloon, and what virtio-mem has
     /// added. For a container, its limit.
     pub fn allocated(&self) -> Reading<Mib> {
-        let own = if self.balloon.device {
-            &self.balloon.actual
-        } else {
-            &self.total
-        };
+        let own = if self.balloon.device { &self.balloon.actual } else { &self.total };
         own.as_ref().map(|size| *size + self.plugged_growth())
     }
 

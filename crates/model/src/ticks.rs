@@ -60,10 +60,7 @@ pub struct Schedule {
 impl Schedule {
     /// A schedule whose first regular tick is at `first`.
     pub fn new(first: Duration) -> Self {
-        Self {
-            regular: first,
-            ..Self::default()
-        }
+        Self { regular: first, ..Self::default() }
     }
 
     /// The time of the next regular tick.
@@ -89,10 +86,8 @@ impl Schedule {
         for change in plan.changes.clone() {
             let is_busy = runner.is_reserved(change.vm) || runner.is_changing(change.vm);
             let may_wait = |live: &LiveSize| live.is_lasting && !change.grows();
-            if let Some(live) = plan
-                .live
-                .live_size(&change)
-                .filter(|live| !(is_busy && may_wait(live)))
+            if let Some(live) =
+                plan.live.live_size(&change).filter(|live| !(is_busy && may_wait(live)))
             {
                 runner.set_live(&change, live);
                 continue;
@@ -153,11 +148,7 @@ impl SlotKind {
 
     /// The kinds in which a change can start, in the order of preference.
     pub const fn for_change(is_urgent: bool) -> &'static [Self] {
-        if is_urgent {
-            &[Self::Ordinary, Self::Urgent]
-        } else {
-            &[Self::Ordinary]
-        }
+        if is_urgent { &[Self::Ordinary, Self::Urgent] } else { &[Self::Ordinary] }
     }
 }
 

@@ -28,10 +28,7 @@ pub struct AllowedLimits<T> {
 
 impl<T> Default for AllowedLimits<T> {
     fn default() -> Self {
-        Self {
-            min: None,
-            max: None,
-        }
+        Self { min: None, max: None }
     }
 }
 
@@ -128,11 +125,7 @@ impl<T: Ord + Copy> UserLimit<T> {
             Some(asked.max(least).min(most))
         };
         let (min, max) = (within(self.min, allow.min), within(self.max, allow.max));
-        let limit = Self {
-            min,
-            max,
-            ..self.clone()
-        };
+        let limit = Self { min, max, ..self.clone() };
         (min.is_some() || max.is_some()).then_some(limit)
     }
 }
@@ -155,10 +148,7 @@ impl UserLimits {
             chosen: self.chosen,
             prepare: self.prepare,
             cpu: self.cpu.as_ref().and_then(|cpu| cpu.allowed(&allow.cpu)),
-            memory: self
-                .memory
-                .as_ref()
-                .and_then(|memory| memory.allowed(&allow.memory)),
+            memory: self.memory.as_ref().and_then(|memory| memory.allowed(&allow.memory)),
         }
     }
 
@@ -201,13 +191,7 @@ impl VmSettings {
     /// These settings with the limits that users set, as far as the administrator allows them. An open window of the
     /// schedule still has precedence.
     pub fn with_limits(&self, users: &UserLimits) -> Cow<'_, Self> {
-        let UserLimits {
-            cpu,
-            memory,
-            admin,
-            chosen,
-            ..
-        } = users.allowed(&self.allow);
+        let UserLimits { cpu, memory, admin, chosen, .. } = users.allowed(&self.allow);
         let mut settings = self.with_admin_limits(admin);
         if let Some(chosen) = chosen.filter(|_| self.chosen != Chosen::ByName) {
             settings.to_mut().chosen = chosen;
@@ -229,11 +213,7 @@ impl<T: Copy + Into<Amount>> fmt::Display for UserLimit<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let limit = |word: &str, size: Option<T>| Some(format!("{word} {}", size?.into()));
         let until = self.until.map(|until| format!("until {until}"));
-        let parts = [
-            limit("at least", self.min),
-            limit("at most", self.max),
-            until,
-        ];
+        let parts = [limit("at least", self.min), limit("at most", self.max), until];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
 }
@@ -274,10 +254,7 @@ mod tests {
     fn profile(most: u32) -> VmSettings {
         let mut settings = VmSettings::default();
         settings.cpu.max = Some(Cores::whole(8));
-        settings.allow.cpu.max = Some(Span {
-            least: Cores::whole(4),
-            most: Cores::whole(most),
-        });
+        settings.allow.cpu.max = Some(Span { least: Cores::whole(4), most: Cores::whole(most) });
         settings
     }
 
@@ -303,11 +280,7 @@ mod tests {
         assert_eq!(max(16, asked(None, Some(12))), (None, Some(12.0)));
         assert_eq!(max(6, asked(None, Some(12))), (None, Some(6.0)), "narrowed");
         assert_eq!(max(16, asked(None, Some(1))), (None, Some(4.0)));
-        assert_eq!(
-            max(16, asked(Some(3), None)),
-            (None, Some(8.0)),
-            "a minimum is not allowed"
-        );
+        assert_eq!(max(16, asked(Some(3), None)), (None, Some(8.0)), "a minimum is not allowed");
     }
 
     #[test]
@@ -317,10 +290,6 @@ mod tests {
             limit.until = Some(NOW);
         }
         assert!(limits.valid_at(NOW).is_empty());
-        assert!(
-            !limits
-                .valid_at(NOW - std::time::Duration::from_secs(1))
-                .is_empty()
-        );
+        assert!(!limits.valid_at(NOW - std::time::Duration::from_secs(1)).is_empty());
     }
 }

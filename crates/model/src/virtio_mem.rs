@@ -41,11 +41,7 @@ impl VirtioMem {
     /// The request that gives the guest `growth`.
     pub fn request_for(self, growth: Mib) -> Mib {
         let request = Mib(growth.0.next_multiple_of(Self::BLOCK));
-        let request = if Self::is_mark(request) {
-            request + Mib(Self::BLOCK)
-        } else {
-            request
-        };
+        let request = if Self::is_mark(request) { request + Mib(Self::BLOCK) } else { request };
         request.min(self.most)
     }
 
@@ -70,20 +66,12 @@ impl VirtioMem {
 
     /// The plugged memory that the guest has beyond its size, because its kernel does not give it up.
     pub fn rest(self) -> Mib {
-        if self.requested == Self::REST {
-            self.plugged
-        } else {
-            Mib::ZERO
-        }
+        if self.requested == Self::REST { self.plugged } else { Mib::ZERO }
     }
 
     /// The requested memory, unless it only marks the test or a rest.
     pub fn requested_growth(self) -> Mib {
-        if Self::is_mark(self.requested) {
-            Mib::ZERO
-        } else {
-            self.requested
-        }
+        if Self::is_mark(self.requested) { Mib::ZERO } else { self.requested }
     }
 
     /// The plugged memory that counts as a part of the guest's size. The test, a rest and the remainder of an unplug do not.
@@ -108,12 +96,7 @@ impl VirtioMem {
         // The guest repeats a refused plug only after 50 s, but at once for a new request.
         let is_due = request != self.requested || request > self.plugged;
         let may_request = actual >= memory || request < self.requested;
-        let is_unplugged = Self {
-            requested: request,
-            ..self
-        }
-        .growth()
-            == Mib::ZERO;
+        let is_unplugged = Self { requested: request, ..self }.growth() == Mib::ZERO;
         SizeCommands {
             balloon: (balloon >= actual || is_unplugged).then_some(balloon),
             request: (is_due && may_request).then_some(request),
@@ -179,11 +162,8 @@ mod tests {
     use super::*;
 
     fn commands(size: u64, actual: u64, [requested, plugged]: [u64; 2]) -> [Option<u64>; 2] {
-        let device = VirtioMem {
-            most: Mib(4096),
-            requested: Mib(requested),
-            plugged: Mib(plugged),
-        };
+        let device =
+            VirtioMem { most: Mib(4096), requested: Mib(requested), plugged: Mib(plugged) };
         let commands = device.commands_for(Mib(size), Mib(actual), Mib(4096));
         [commands.balloon, commands.request].map(|it| it.map(|size| size.0))
     }

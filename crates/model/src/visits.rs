@@ -107,8 +107,7 @@ impl Visits {
         let runs = |vm: &VmView| {
             vm.container.is_none() && vm.owner == snapshot.node && vm.power == Power::Running
         };
-        self.guests
-            .retain(|vm, _| snapshot.vms.get(vm).is_some_and(runs));
+        self.guests.retain(|vm, _| snapshot.vms.get(vm).is_some_and(runs));
         for vm in snapshot.vms.values().filter(|vm| runs(vm)) {
             let guest = self.guests.entry(vm.id).or_insert_with(|| Guest {
                 rests_until: Some(now),
@@ -119,11 +118,7 @@ impl Visits {
             guest.was_refused = plan.verdict(vm.id, Resource::Memory).is_some_and(|it| {
                 matches!(
                     it.reason,
-                    Reason::HostFull { .. }
-                        | Reason::CutShort {
-                            by: GrowthLimit::Node,
-                            ..
-                        }
+                    Reason::HostFull { .. } | Reason::CutShort { by: GrowthLimit::Node, .. }
                 )
             });
             guest.follow(vm, now);

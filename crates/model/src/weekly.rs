@@ -153,10 +153,7 @@ impl Week {
         mut parts: Vec<NodeWeek>,
         known: &BTreeSet<VmId>,
     ) -> (Self, BTreeSet<VmId>) {
-        let mut week = Self {
-            from: now - WEEK,
-            ..Self::default()
-        };
+        let mut week = Self { from: now - WEEK, ..Self::default() };
         // After a migration, two parts can have the same guest. The newer one counts.
         parts.sort_by_key(|part| Reverse(part.at));
         let (mut seen, mut starved) = (BTreeSet::new(), BTreeSet::new());
@@ -192,12 +189,7 @@ impl StarvedGuest {
     /// The key for the order of urgency.
     fn rank(&self) -> (bool, bool, Option<PressureKind>, VmId) {
         let has_ended = self.until.is_some();
-        (
-            has_ended,
-            self.pressure_event.is_none(),
-            self.pressure_event,
-            self.guest.vmid,
-        )
+        (has_ended, self.pressure_event.is_none(), self.pressure_event, self.guest.vmid)
     }
 }
 

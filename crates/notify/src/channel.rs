@@ -45,11 +45,7 @@ pub enum SendResult {
 
 impl SendResult {
     pub(super) fn retry(why: impl Into<String>, unsure: bool) -> Self {
-        Self::Retry {
-            why: why.into(),
-            after: None,
-            unsure,
-        }
+        Self::Retry { why: why.into(), after: None, unsure }
     }
 
     pub(super) fn refused(why: impl Into<String>) -> Self {
@@ -81,11 +77,7 @@ impl NodeContext {
     pub fn new(node: NodeName, root: &Path) -> Self {
         let own = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
         let of_service = || Some(root.join(SERVICE_CREDENTIALS)).filter(|dir| dir.is_dir());
-        Self {
-            node,
-            root: root.to_owned(),
-            credentials: own.or_else(of_service),
-        }
+        Self { node, root: root.to_owned(), credentials: own.or_else(of_service) }
     }
 }
 

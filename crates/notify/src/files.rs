@@ -42,10 +42,7 @@ mod tests {
         // A writer ends the wait of the thread.
         drop(File::options().read(true).write(true).open(&file));
         for answer in [first, second] {
-            assert!(
-                matches!(answer, Ok(Err(SendResult::Retry { .. }))),
-                "{answer:?}"
-            );
+            assert!(matches!(answer, Ok(Err(SendResult::Retry { .. }))), "{answer:?}");
         }
     }
 }

@@ -43,13 +43,7 @@ impl Gotify {
         let priority = section.get_within("priority", PRIORITY);
         let headers = secrets(section, "headers");
         let http = Http::read(section);
-        let gotify = Self {
-            url: url?,
-            token: token?,
-            priority,
-            headers,
-            http,
-        };
+        let gotify = Self { url: url?, token: token?, priority, headers, http };
         http::check(section, "url", &gotify.url.0);
         Some(gotify)
     }
@@ -77,9 +71,7 @@ impl Gotify {
             let request = client.post(url).headers(headers);
             // The token is in a header, because proxies log addresses.
             let request = request.header("X-Gotify-Key", token);
-            request
-                .header(CONTENT_TYPE, "application/json")
-                .body(body.to_string())
+            request.header(CONTENT_TYPE, "application/json").body(body.to_string())
         };
         let url = endpoint(&self.url.0);
         let answered = http::exchange(&self.http, url, secrets, request).await?;
@@ -137,10 +129,7 @@ mod tests {
     fn a_server_behind_a_path_keeps_its_path() {
         for (server, expected) in [
             ("https://gotify.lan", "https://gotify.lan/message"),
-            (
-                "https://home.lan/gotify/",
-                "https://home.lan/gotify/message",
-            ),
+            ("https://home.lan/gotify/", "https://home.lan/gotify/message"),
             ("http://[::1]:8080/", "http://[::1]:8080/message"),
         ] {
             let url = endpoint(&server.parse().unwrap());

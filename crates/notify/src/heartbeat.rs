@@ -50,11 +50,7 @@ impl Heartbeat {
             section.fault("url", "expected the address to call");
         }
         section.finish();
-        Some(Self {
-            url: url?,
-            every: every.unwrap_or(Duration::from_secs(60)),
-            http,
-        })
+        Some(Self { url: url?, every: every.unwrap_or(Duration::from_secs(60)), http })
     }
 
     /// Calls the URL at the configured interval, if a tick succeeded since the last call.
@@ -73,11 +69,7 @@ impl Heartbeat {
                 continue;
             }
             // A successful call ends the outage.
-            let Some(why) = self
-                .call(&shared.context)
-                .await
-                .failure_text()
-                .map(str::to_owned)
+            let Some(why) = self.call(&shared.context).await.failure_text().map(str::to_owned)
             else {
                 let ended = lock(&shared.heartbeat_outage).note_success(now);
                 if let Some(after) = ended {

@@ -78,10 +78,7 @@ pub struct Http {
 
 impl Http {
     pub(super) fn read(section: &mut Section<'_>) -> Self {
-        Self {
-            ca_file: section.get("ca_file"),
-            proxy: section.get("proxy"),
-        }
+        Self { ca_file: section.get("ca_file"), proxy: section.get("proxy") }
     }
 }
 
@@ -115,9 +112,7 @@ pub(super) async fn headers(
 
 pub(super) fn header_name(name: &str) -> Result<HeaderName, SendResult> {
     let wrong = |_| {
-        SendResult::refused(format!(
-            "cannot be used: {name:?} is not a valid name of a header"
-        ))
+        SendResult::refused(format!("cannot be used: {name:?} is not a valid name of a header"))
     };
     name.parse().map_err(wrong)
 }
@@ -125,9 +120,7 @@ pub(super) fn header_name(name: &str) -> Result<HeaderName, SendResult> {
 /// The value of the header `name`, marked as sensitive for logs. Text beyond ASCII is sent as UTF-8.
 pub(super) fn header_value(name: &str, value: &str) -> Result<HeaderValue, SendResult> {
     let mut value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| {
-        SendResult::refused(format!(
-            "cannot be used: the header {name} must be one line of text"
-        ))
+        SendResult::refused(format!("cannot be used: the header {name} must be one line of text"))
     })?;
     value.set_sensitive(true);
     Ok(value)
@@ -162,11 +155,7 @@ pub(super) async fn exchange(
         let unsure = !error.is_connect();
         let why = chain(&error.without_url());
         let why = secrets.redact(&format!("cannot be reached: {why}"));
-        if wrong {
-            SendResult::refused(why)
-        } else {
-            SendResult::retry(why, unsure)
-        }
+        if wrong { SendResult::refused(why) } else { SendResult::retry(why, unsure) }
     })?;
     let header = |name: HeaderName| response.headers().get(name)?.to_str().ok();
     // `Retry-After` in seconds. Its other form, a date, depends on two clocks and is ignored.
@@ -181,11 +170,7 @@ pub(super) async fn exchange(
         retry_after: retry_after.map(Duration::from_secs),
         location,
     };
-    if status.is_success() {
-        Ok(answered)
-    } else {
-        Err(answered.failure())
-    }
+    if status.is_success() { Ok(answered) } else { Err(answered.failure()) }
 }
 
 /// A client for one attempt at `url`.
@@ -233,9 +218,7 @@ pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, SendResult
     let text = access(file, |file| read_start(file, CERTIFICATES)).await?;
     let text = text.map_err(|error| unusable(format!("cannot be read: {error}")))?;
     let text = String::from_utf8_lossy(&text);
-    let blocks = text
-        .split_inclusive(END)
-        .filter(|block| block.contains(END));
+    let blocks = text.split_inclusive(END).filter(|block| block.contains(END));
     let blocks: Vec<Vec<u8>> = blocks.map(|block| block.as_bytes().to_vec()).collect();
     if blocks.is_empty() {
         Err(unusable("has no certificate in PEM".to_owned()))
@@ -247,10 +230,7 @@ pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, SendResult
 /// The answer for an invalid certificate in `file`.
 #[cfg(feature = "tls")]
 pub(super) fn invalid_certificate(file: &Path) -> SendResult {
-    SendResult::refused(format!(
-        "the ca_file {} has an invalid certificate",
-        file.display()
-    ))
+    SendResult::refused(format!("the ca_file {} has an invalid certificate", file.display()))
 }
 
 /// The beginning of the body, and whether the body is complete.
@@ -280,11 +260,9 @@ impl HttpReply {
             300..=399 => SendResult::refused(self.redirected()),
             // The token or the address is wrong, for every message.
             401 | 403 | 404 | 405 | 407 | 410 => SendResult::refused(why),
-            408 | 425 | 429 | 500..=599 => SendResult::Retry {
-                why,
-                after: self.retry_after,
-                unsure: false,
-            },
+            408 | 425 | 429 | 500..=599 => {
+                SendResult::Retry { why, after: self.retry_after, unsure: false }
+            }
             _ => SendResult::Rejected { why },
         }
     }
@@ -318,11 +296,7 @@ mod tests {
 
     #[test]
     fn a_header_takes_any_text_of_one_line() {
-        let bytes = |text| {
-            header_value("Title", text)
-                .ok()
-                .map(|it| it.as_bytes().to_vec())
-        };
+        let bytes = |text| header_value("Title", text).ok().map(|it| it.as_bytes().to_vec());
         assert_eq!(bytes("Büro"), Some("Büro".into()));
         assert_eq!(bytes("a\nb"), None);
     }

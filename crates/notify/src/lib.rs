@@ -132,10 +132,9 @@ fn unless_unknown(
     only: Option<&str>,
 ) -> Result<Vec<(String, SendResult)>, UnknownChannel> {
     match only {
-        Some(name) if answers.is_empty() => Err(UnknownChannel {
-            name: name.to_owned(),
-            known: channel_list(settings),
-        }),
+        Some(name) if answers.is_empty() => {
+            Err(UnknownChannel { name: name.to_owned(), known: channel_list(settings) })
+        }
         _ => Ok(answers),
     }
 }

@@ -22,10 +22,7 @@ pub(super) fn build(
         // The same for each attempt, so that a mail program recognizes a duplicate.
         .message_id(Some(format!("<{}@vm-autoscale>", message.id)))
         .raw_header(header("Auto-Submitted", "auto-generated"))
-        .raw_header(header(
-            "X-VM-Autoscale-Severity",
-            &message.severity.to_string(),
-        ));
+        .raw_header(header("X-VM-Autoscale-Severity", &message.severity.to_string()));
     if message.repeat {
         builder = builder.raw_header(header("X-VM-Autoscale-Repeat", "yes"));
     }

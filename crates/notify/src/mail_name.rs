@@ -52,18 +52,9 @@ mod tests {
     #[test]
     fn a_node_has_its_full_name_else_its_address_else_none() {
         for (hosts, name) in [
-            (
-                "127.0.0.1 localhost\n192.0.2.1 pve1.example.com pve1\n",
-                Some("pve1.example.com"),
-            ),
-            (
-                "192.0.2.1 pve1 pve1.example.com # the node\n",
-                Some("pve1.example.com"),
-            ),
-            (
-                "192.0.2.2 pve10.example.com pve10\n192.0.2.1 pve1\n",
-                Some("[192.0.2.1]"),
-            ),
+            ("127.0.0.1 localhost\n192.0.2.1 pve1.example.com pve1\n", Some("pve1.example.com")),
+            ("192.0.2.1 pve1 pve1.example.com # the node\n", Some("pve1.example.com")),
+            ("192.0.2.2 pve10.example.com pve10\n192.0.2.1 pve1\n", Some("[192.0.2.1]")),
             ("::1 pve1\n2001:db8::1 pve1\n", Some("[IPv6:2001:db8::1]")),
             ("127.0.1.1 pve1\n", None),
             ("# 192.0.2.1 pve1.example.com\npve1\n", None),

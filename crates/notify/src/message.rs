@@ -141,10 +141,7 @@ impl Message {
             important: false,
             event: Arc::new(event.clone()),
         };
-        let batch = Batch {
-            items: vec![item],
-            ..Batch::default()
-        };
+        let batch = Batch { items: vec![item], ..Batch::default() };
         Self::compose(&batch, node, zone, templates)
     }
 
@@ -162,11 +159,7 @@ impl Message {
         templates: &Templates,
     ) -> Result<Self, TemplateError> {
         let nothing = Self::compose(&Batch::default(), node, zone, &Templates::default())?;
-        let message = Self {
-            id: format!("test-{}-{node}", at.as_millis()),
-            at,
-            ..nothing
-        };
+        let message = Self { id: format!("test-{}-{node}", at.as_millis()), at, ..nothing };
         let subject = format!("[{node}] Test: the channel {name} works");
         message.finish(subject, zone, templates)
     }
@@ -188,19 +181,13 @@ impl Message {
             self.text = render(template, TemplateFormat::Text, self.values())?;
         }
         (self.html, self.brief) = match (&templates.text, self.week()) {
-            (Some(_), _) => (
-                render(PLAIN_HTML, TemplateFormat::Html, self.values())?,
-                None,
-            ),
+            (Some(_), _) => (render(PLAIN_HTML, TemplateFormat::Html, self.values())?, None),
             (None, Some(week)) => {
                 let page = self.weekly_page(week, &Zone::from(zone.clone()));
                 let html = render(weekly::HTML, TemplateFormat::Html, page)?;
                 (html, Some(self.weekly_brief(week)))
             }
-            (None, None) => (
-                render(MAIL_HTML, TemplateFormat::Html, self.page(zone))?,
-                None,
-            ),
+            (None, None) => (render(MAIL_HTML, TemplateFormat::Html, self.page(zone))?, None),
         };
         Ok(self)
     }
@@ -232,25 +219,12 @@ impl Message {
             .events
             .iter()
             .map(|entry| scale_up(&entry.event).filter(|step| step.vm == guest.id));
-        let steps: Vec<_> = steps
-            .collect::<Option<_>>()
-            .filter(|_| self.dropped.is_empty())?;
+        let steps: Vec<_> = steps.collect::<Option<_>>().filter(|_| self.dropped.is_empty())?;
         let sizes = Resource::ALL.into_iter().filter_map(|resource| {
-            let own = || {
-                steps
-                    .iter()
-                    .filter(|step| step.method.resource() == resource)
-            };
-            Some(format!(
-                "{resource} {} → {}",
-                own().next()?.from,
-                own().next_back()?.to
-            ))
+            let own = || steps.iter().filter(|step| step.method.resource() == resource);
+            Some(format!("{resource} {} → {}", own().next()?.from, own().next_back()?.to))
         });
-        Some(format!(
-            "{guest} has grown: {}",
-            Vec::from_iter(sizes).join(", ")
-        ))
+        Some(format!("{guest} has grown: {}", Vec::from_iter(sizes).join(", ")))
     }
 
     fn built_in_text(&self, zone: &TimeZone) -> String {
@@ -308,12 +282,7 @@ impl Message {
                 "Not included: {dropped}, because too many events were waiting; `vm-autoscale history` shows all events."
             ));
         }
-        if let [
-            MessageEvent {
-                more: more @ 1.., ..
-            },
-        ] = self.events.as_slice()
-        {
+        if let [MessageEvent { more: more @ 1.., .. }] = self.events.as_slice() {
             let events = counted(more, "similar event");
             note(format!("{events} since the last message about this."));
         }
@@ -416,12 +385,7 @@ pub(super) fn examples(templates: &Templates) -> Result<Vec<Message>, TemplateEr
     let (Ok(id), Ok(node)) = (VmId::try_from(101), "pve1".parse::<NodeName>()) else {
         return Ok(Vec::new());
     };
-    let web = VmRef {
-        id,
-        name: VmName::new("web"),
-        tags: Vec::new(),
-        kind: GuestKind::Qemu,
-    };
+    let web = VmRef { id, name: VmName::new("web"), tags: Vec::new(), kind: GuestKind::Qemu };
     let item = |vm: Option<&VmRef>| Item {
         id: 1,
         more: 0,
@@ -430,23 +394,13 @@ pub(super) fn examples(templates: &Templates) -> Result<Vec<Message>, TemplateEr
             at: Moment::default(),
             node: node.clone(),
             vm: vm.cloned(),
-            kind: EventKind::HostLimit {
-                resource: Resource::Memory,
-                why: "an example".to_owned(),
-            },
+            kind: EventKind::HostLimit { resource: Resource::Memory, why: "an example".to_owned() },
         }),
     };
     let zone = TimeZone::UTC;
-    let batches = [
-        vec![item(Some(&web))],
-        vec![item(None)],
-        vec![item(Some(&web)), item(None)],
-    ];
+    let batches = [vec![item(Some(&web))], vec![item(None)], vec![item(Some(&web)), item(None)]];
     let messages = batches.into_iter().map(|items| {
-        let batch = Batch {
-            items,
-            ..Batch::default()
-        };
+        let batch = Batch { items, ..Batch::default() };
         Message::compose(&batch, &node, &zone, templates)
     });
     let test = Message::test("example", &node, Moment::default(), &zone, templates);

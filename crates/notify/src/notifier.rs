@@ -119,9 +119,7 @@ impl Notifier {
             match channels.get(name) {
                 Some(known) => {
                     known.post.outbox().queue.set_rules(rules, Instant::now());
-                    known
-                        .control
-                        .send_modify(|control| control.settings = channel.clone());
+                    known.control.send_modify(|control| control.settings = channel.clone());
                 }
                 None => {
                     channels.insert(name.clone(), self.open(name, channel, rules));
@@ -137,25 +135,17 @@ impl Notifier {
 
     fn open(&self, name: &str, settings: &ChannelSettings, rules: Rules) -> Channel {
         let outbox = Outbox::open(&self.0.spool_dir, name, rules, Instant::now());
-        self.0
-            .last_id
-            .fetch_max(outbox.queue.last_id(), Ordering::Relaxed);
+        self.0.last_id.fetch_max(outbox.queue.last_id(), Ordering::Relaxed);
         let post = Arc::new(ChannelState {
             name: name.to_owned(),
             outbox: Mutex::new(outbox),
             wake: Notify::new(),
         });
-        let (control, received) = watch::channel(WorkerControl {
-            settings: settings.clone(),
-            finish: false,
-        });
+        let (control, received) =
+            watch::channel(WorkerControl { settings: settings.clone(), finish: false });
         let worker = Worker::new(Arc::downgrade(&self.0), Arc::clone(&post));
         let task = Some(tokio::spawn(worker.run(received)));
-        Channel {
-            post,
-            control,
-            task,
-        }
+        Channel { post, control, task }
     }
 
     /// Sends the waiting events, for at most the duration `deadline`. Each channel stops at its first failure.
@@ -196,10 +186,7 @@ impl NotifierContext {
 
     fn channel_states(&self) -> Vec<Arc<ChannelState>> {
         let channels = self.channels();
-        channels
-            .values()
-            .map(|channel| Arc::clone(&channel.post))
-            .collect()
+        channels.values().map(|channel| Arc::clone(&channel.post)).collect()
     }
 
     fn replace_heartbeat(&self, task: Option<JoinHandle<()>>) {
@@ -212,16 +199,9 @@ impl NotifierContext {
     /// Reports an event about the channel `about` through all other channels, even if their routes exclude it. The end
     /// of a problem goes only to the channels that reported its start or whose route accepts it.
     pub(super) fn report(&self, about: &str, kind: EventKind) {
-        let event = Event {
-            at: clock::now(),
-            node: self.context.node.clone(),
-            vm: None,
-            kind,
-        };
+        let event = Event { at: clock::now(), node: self.context.node.clone(), vm: None, kind };
         let ended = recovery(&event).is_some();
-        self.queue(&event, |name, queue| {
-            name != about && (!ended || queue.accepts(&event))
-        });
+        self.queue(&event, |name, queue| name != about && (!ended || queue.accepts(&event)));
     }
 
     /// Queues `event` for every channel for which `takes` returns true.
@@ -241,15 +221,10 @@ impl NotifierContext {
 
     /// A number for an event that happened at `at`.
     fn number(&self, at: Moment) -> u64 {
-        let born = at
-            .as_millis()
-            .unsigned_abs()
-            .saturating_mul(PER_MILLISECOND);
+        let born = at.as_millis().unsigned_abs().saturating_mul(PER_MILLISECOND);
         let next = |last: u64| born.max(last.saturating_add(1));
         let update = |last| Some(next(last));
-        let last = self
-            .last_id
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        let last = self.last_id.try_update(Ordering::Relaxed, Ordering::Relaxed, update);
         // The update always succeeds; both variants have the previous number.
         next(last.unwrap_or_else(|last| last))
     }
@@ -262,21 +237,11 @@ mod tests {
     use crate::{Command, Kind};
 
     fn start(dir: &Path) -> Notifier {
-        let command = Kind::Command(Command {
-            program: "/bin/true".into(),
-            args: Vec::new(),
-        });
-        let mut settings = Settings {
-            gather: Duration::from_secs(300),
-            ..Settings::default()
-        };
+        let command = Kind::Command(Command { program: "/bin/true".into(), args: Vec::new() });
+        let mut settings = Settings { gather: Duration::from_secs(300), ..Settings::default() };
         let channel = ChannelSettings::new(command);
         settings.channels.insert("hook".to_owned(), channel);
-        let context = NodeContext {
-            node: node(),
-            root: "/".into(),
-            credentials: None,
-        };
+        let context = NodeContext { node: node(), root: "/".into(), credentials: None };
         Notifier::start(&settings, dir, context)
     }
 
@@ -284,11 +249,7 @@ mod tests {
     async fn event_numbers_rise_over_restarts_and_after_the_clock_is_set_back() {
         let dir = tempfile::tempdir().unwrap();
         start(dir.path()).notify(&refused(101, "no"));
-        let first = start(dir.path()).0.channels()["hook"]
-            .post
-            .outbox()
-            .queue
-            .last_id();
+        let first = start(dir.path()).0.channels()["hook"].post.outbox().queue.last_id();
         let notifier = start(dir.path());
         let second = notifier.0.number(AT - Duration::from_secs(3600));
         let third = notifier.0.number(AT);

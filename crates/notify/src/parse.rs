@@ -65,9 +65,7 @@ impl NotifySection for Settings {
         if let Some(weekly) = weekly {
             section.show("weekly", weekly.show());
         }
-        let channels = section
-            .section("channels")
-            .subsections::<Name>("NAME", CHANNELS);
+        let channels = section.section("channels").subsections::<Name>("NAME", CHANNELS);
         let channels = channels.into_iter();
         let channels =
             channels.filter_map(|(name, section)| Some((name.value.0, channel(section)?)));
@@ -114,12 +112,7 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
     let route = Route {
         severities: severities.unwrap_or(built_in),
         events: events.unwrap_or_default(),
-        tags: section
-            .items::<Tag, Vec<_>>("tags")
-            .into_iter()
-            .flatten()
-            .map(|tag| tag.0)
-            .collect(),
+        tags: section.items::<Tag, Vec<_>>("tags").into_iter().flatten().map(|tag| tag.0).collect(),
         vms: section.items("vms").unwrap_or_default(),
     };
     section.show("type", channel_type.show());
@@ -129,10 +122,7 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
     }
     let max_per_hour = section.get_within("max_per_hour", MAX_PER_HOUR);
     let timeout = section.get_within("timeout", TIMEOUT);
-    let templates = Templates {
-        subject: section.get("subject"),
-        text: section.get("text"),
-    };
+    let templates = Templates { subject: section.get("subject"), text: section.get("text") };
     check(&templates, &section);
     section.finish();
 
@@ -176,9 +166,7 @@ pub(super) fn secrets(
 ) -> BTreeMap<String, SecretSource> {
     let values = section.values_or_sections::<String, String>(key, "NAME", VALUES);
     let values = values.into_iter();
-    values
-        .filter_map(|(name, given)| Some((name, source(section, given)?)))
-        .collect()
+    values.filter_map(|(name, given)| Some((name, source(section, given)?))).collect()
 }
 
 fn source(section: &Section<'_>, given: ValueOrSection<'_, String>) -> Option<SecretSource> {
@@ -211,10 +199,7 @@ fn source(section: &Section<'_>, given: ValueOrSection<'_, String>) -> Option<Se
         (None, Some(name)) => Some(SecretSource::Credential(name)),
         _ if section.is_at_fault() => None,
         _ => {
-            section.fault(
-                "file",
-                "expected either file: with a path or credential: with a name",
-            );
+            section.fault("file", "expected either file: with a path or credential: with a name");
             None
         }
     };

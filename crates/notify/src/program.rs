@@ -29,13 +29,12 @@ pub(super) async fn feed(
     // The way in which the program ended decides whether the message is sent again.
     Err(match finished.ended {
         Termination::Exited(0) => return Ok(()),
-        Termination::Exited(TEMPORARY) => SendResult::retry(
-            format!("{name} requested another attempt later{quote}"),
-            false,
-        ),
-        Termination::Exited(code) => SendResult::Rejected {
-            why: format!("{name} ended with exit code {code}{quote}"),
-        },
+        Termination::Exited(TEMPORARY) => {
+            SendResult::retry(format!("{name} requested another attempt later{quote}"), false)
+        }
+        Termination::Exited(code) => {
+            SendResult::Rejected { why: format!("{name} ended with exit code {code}{quote}") }
+        }
         Termination::Signalled(signal) => {
             SendResult::retry(format!("{name} was ended by signal {signal}{quote}"), true)
         }

@@ -20,10 +20,7 @@ use vm_autoscale_config::Section;
 use vm_autoscale_pve::trusted_command;
 
 /// The path of the forwarder since Proxmox VE 9, and the path before (`proxmox-mail-forward: debian/changelog`, 1.0.1).
-const PLACES: [&str; 2] = [
-    "usr/libexec/proxmox-mail-forward",
-    "usr/bin/proxmox-mail-forward",
-];
+const PLACES: [&str; 2] = ["usr/libexec/proxmox-mail-forward", "usr/bin/proxmox-mail-forward"];
 
 /// The notification system of Proxmox VE.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]

@@ -256,12 +256,7 @@ impl Queue {
         if self.ready(now).next().is_none() {
             self.gathered = now + self.rules.gather;
         }
-        let item = Item {
-            id,
-            more,
-            important,
-            event,
-        };
+        let item = Item { id, more, important, event };
         self.follow_rise(&item, now);
         self.add(item.clone());
         Some(item)
@@ -290,8 +285,7 @@ impl Queue {
         }
         if let Some(ended) = recovery(event) {
             self.open.remove(ended);
-            self.sent
-                .retain(|_, sent| !sent.problems.iter().any(|what| what == ended));
+            self.sent.retain(|_, sent| !sent.problems.iter().any(|what| what == ended));
         }
     }
 
@@ -336,11 +330,7 @@ impl Queue {
     fn take_batch(&mut self, now: Instant) -> Batch {
         let mut places = self.next_places(now);
         places.sort_by_key(|(_, id)| *id);
-        let is_summary = |place: &_| {
-            self.waiting
-                .get(place)
-                .is_some_and(|it| is_weekly(&it.event))
-        };
+        let is_summary = |place: &_| self.waiting.get(place).is_some_and(|it| is_weekly(&it.event));
         let mut dropped = DropCounts::new();
         if places.first().is_some_and(is_summary) {
             places.truncate(1);
@@ -358,8 +348,7 @@ impl Queue {
         // Remember the events as sent, to suppress their repeats for `repeat_after`. A count of repeats stays until a
         // message reports it.
         let repeat_after = self.rules.repeat_after;
-        self.sent
-            .retain(|_, sent| now < sent.at + repeat_after || sent.more > 0);
+        self.sent.retain(|_, sent| now < sent.at + repeat_after || sent.more > 0);
         if self.sent.len() > KEYS {
             // Too many different events: some may be sent twice.
             self.sent.clear();
@@ -374,11 +363,7 @@ impl Queue {
                 self.sent.insert(key, Sent { at, more, problems });
             }
         }
-        Batch {
-            items,
-            dropped,
-            ..Batch::default()
-        }
+        Batch { items, dropped, ..Batch::default() }
     }
 
     /// Processes the answer to the last batch. Returns a change in the channel's health.

@@ -91,14 +91,8 @@ impl SecretSource {
 }
 
 fn read_file(file: &Path) -> Result<Secret, SecretError> {
-    let unreadable = |source| SecretError::Unreadable {
-        file: file.to_owned(),
-        source,
-    };
-    let unusable = |why| SecretError::Unusable {
-        file: file.to_owned(),
-        why,
-    };
+    let unreadable = |source| SecretError::Unreadable { file: file.to_owned(), source };
+    let unusable = |why| SecretError::Unusable { file: file.to_owned(), why };
     // Reading a FIFO or a device could wait forever.
     if !file.metadata().map_err(unreadable)?.is_file() {
         return Err(unusable("is not a regular file"));
@@ -125,10 +119,7 @@ pub(super) struct Secrets<'a> {
 impl<'a> Secrets<'a> {
     /// An empty list.
     pub(super) fn new(node: &'a NodeContext) -> Self {
-        Self {
-            credentials: node.credentials.as_deref(),
-            read: Vec::new(),
-        }
+        Self { credentials: node.credentials.as_deref(), read: Vec::new() }
     }
 
     /// Reads a secret and adds it.
@@ -156,11 +147,7 @@ impl<'a> Secrets<'a> {
             hidden.extend((secret.len() >= SHORTEST).then_some(secret));
             // The host of an address is no secret, and explains a failure.
             let after_host = secret.splitn(4, '/').nth(3).unwrap_or_default();
-            let rest = if secret.contains("://") {
-                after_host
-            } else {
-                secret
-            };
+            let rest = if secret.contains("://") { after_host } else { secret };
             let words = rest.split([' ', '/', '?', '&', '=']);
             hidden.extend(words.filter(|word| word.len() >= SHORTEST_WORD));
         }
@@ -183,10 +170,7 @@ mod tests {
             assert!(!shown.contains("hunter2"), "{shown}");
             assert!(shown.contains(REDACTED), "{shown}");
         }
-        let secrets = Secrets {
-            credentials: None,
-            read: vec![Secret::new("hunter2-token")],
-        };
+        let secrets = Secrets { credentials: None, read: vec![Secret::new("hunter2-token")] };
         let echoed = secrets.redact("bad token hunter2-token!");
         assert_eq!(echoed, "bad token <redacted>!");
     }

@@ -78,15 +78,9 @@ pub struct Login {
 impl Smtp {
     /// Reads the keys of this channel type.
     pub(super) fn read(section: &mut Section<'_>) -> Self {
-        let server = section
-            .get("server")
-            .unwrap_or_else(|| "localhost".to_owned());
+        let server = section.get("server").unwrap_or_else(|| "localhost".to_owned());
         // A mail to the node's own Postfix does not cross the network. Other connections are encrypted by default.
-        let usual = if is_loopback(&server) {
-            SmtpTls::None
-        } else {
-            SmtpTls::Starttls
-        };
+        let usual = if is_loopback(&server) { SmtpTls::None } else { SmtpTls::Starttls };
         let tls = section.get("tls").unwrap_or(usual);
         let port = section.get_within("port", PORT);
         let port = port.and_then(|port| u16::try_from(port).ok());
@@ -118,11 +112,7 @@ impl Smtp {
         let is_address = |text: &String| text.parse::<Mailbox>().is_ok();
         let one_word = |name: &String| name.bytes().all(|byte| byte.is_ascii_graphic());
         let faults = [
-            (
-                self.tls != SmtpTls::None && !cfg!(feature = "tls"),
-                "tls",
-                NO_TLS,
-            ),
+            (self.tls != SmtpTls::None && !cfg!(feature = "tls"), "tls", NO_TLS),
             (
                 self.login.is_some() && self.tls == SmtpTls::None && is_remote,
                 "tls",
@@ -144,11 +134,7 @@ impl Smtp {
                 "expected a full name such as pve1.example.com or a literal such as [192.0.2.1]",
             ),
             (self.to.is_empty(), "to", "expected at least one recipient"),
-            (
-                !self.to.iter().all(is_address),
-                "to",
-                "expected addresses such as admin@example.com",
-            ),
+            (!self.to.iter().all(is_address), "to", "expected addresses such as admin@example.com"),
         ];
         for (_, key, message) in faults.into_iter().filter(|(wrong, ..)| *wrong) {
             section.fault(key, message);
@@ -266,9 +252,7 @@ fn sender(name: &str) -> Result<Mailbox, SendResult> {
 
 fn mailbox(address: &str) -> Result<Mailbox, SendResult> {
     let why = |error| format!("cannot be used: {address:?} is not a valid address ({error})");
-    address
-        .parse()
-        .map_err(|error: AddressError| SendResult::refused(why(error)))
+    address.parse().map_err(|error: AddressError| SendResult::refused(why(error)))
 }
 
 /// The answer for an error with one recipient.
@@ -294,12 +278,7 @@ mod tests {
 
     #[test]
     fn a_node_without_a_full_name_has_a_sender_too() {
-        for name in [
-            "pve1.example.com",
-            "[192.0.2.1]",
-            "[IPv6:2001:db8::1]",
-            "pve1",
-        ] {
+        for name in ["pve1.example.com", "[192.0.2.1]", "[IPv6:2001:db8::1]", "pve1"] {
             let sender = sender(name).unwrap();
             assert_eq!(sender.email.to_string(), format!("vm-autoscale@{name}"));
         }
@@ -307,23 +286,10 @@ mod tests {
 
     #[test]
     fn only_this_node_is_loopback() {
-        for here in [
-            "localhost",
-            "LOCALHOST",
-            "127.0.0.1",
-            "127.1.2.3",
-            "::1",
-            "[::1]",
-        ] {
+        for here in ["localhost", "LOCALHOST", "127.0.0.1", "127.1.2.3", "::1", "[::1]"] {
             assert!(is_loopback(here), "{here}");
         }
-        for remote in [
-            "mail.example.com",
-            "localhost.example.com",
-            "10.0.0.1",
-            "::2",
-            "",
-        ] {
+        for remote in ["mail.example.com", "localhost.example.com", "10.0.0.1", "::2", ""] {
             assert!(!is_loopback(remote), "{remote}");
         }
     }

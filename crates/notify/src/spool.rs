@@ -88,12 +88,7 @@ impl Spool {
                 Err(error) => tracing::warn!("{} is damaged: {error}", path.display()),
             }
         }
-        let spool = Self {
-            path,
-            size,
-            fresh_size: 0,
-            warned: None,
-        };
+        let spool = Self { path, size, fresh_size: 0, warned: None };
         (Some(spool), saved)
     }
 
@@ -153,9 +148,8 @@ pub(super) fn remove_others(dir: &Path, exists: impl Fn(&str) -> bool) -> usize 
         let name = path.file_name()?.to_str()?;
         name.strip_suffix(".jsonl").map(str::to_owned)
     };
-    let others = files
-        .map(|file| file.path())
-        .filter(|path| name(path).is_some_and(|name| !exists(&name)));
+    let others =
+        files.map(|file| file.path()).filter(|path| name(path).is_some_and(|name| !exists(&name)));
     let lost = others.map(|path| {
         let Ok((saved, false)) = host::file::read_own(&path).map(|bytes| parse(&bytes)) else {
             let path = path.display();

@@ -68,17 +68,13 @@ pub(super) fn render(
         .map_err(|error| TemplateError(explain(&error)))?;
     // Check the result here, where the error can name the template as its cause.
     if text.len() > LONGEST {
-        return Err(TemplateError(
-            "produces more than 256 KiB of text".to_owned(),
-        ));
+        return Err(TemplateError("produces more than 256 KiB of text".to_owned()));
     }
     if makes == TemplateFormat::Json
         && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
     {
         let hint = "values are inserted as JSON, so put no quotes around {{ … }}";
-        return Err(TemplateError(format!(
-            "does not produce valid JSON ({error}); {hint}"
-        )));
+        return Err(TemplateError(format!("does not produce valid JSON ({error}); {hint}")));
     }
     Ok(text)
 }
@@ -104,32 +100,20 @@ mod tests {
     #[test]
     fn values_are_escaped_for_json_and_html() {
         let hostile = context! { name => "\"},{\"x\": <b>&\n{{ 7*7 }}" };
-        let json = render(
-            r#"{"text": {{ name }}}"#,
-            TemplateFormat::Json,
-            hostile.clone(),
-        )
-        .unwrap();
+        let json =
+            render(r#"{"text": {{ name }}}"#, TemplateFormat::Json, hostile.clone()).unwrap();
         let parsed: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(parsed["text"], "\"},{\"x\": <b>&\n{{ 7*7 }}");
         let html = render("<p>{{ name }}</p>", TemplateFormat::Html, hostile).unwrap();
-        assert!(
-            !html.contains("<b>") && html.contains("&lt;b&gt;"),
-            "{html}"
-        );
+        assert!(!html.contains("<b>") && html.contains("&lt;b&gt;"), "{html}");
     }
 
     #[test]
     fn the_fault_of_a_template_is_named_in_one_sentence() {
         let why = |source, makes| {
-            render(source, makes, context! { title => "x" })
-                .unwrap_err()
-                .to_string()
+            render(source, makes, context! { title => "x" }).unwrap_err().to_string()
         };
-        assert_eq!(
-            why("{{ titel }}", TemplateFormat::Text),
-            "uses an unknown value in line 1"
-        );
+        assert_eq!(why("{{ titel }}", TemplateFormat::Text), "uses an unknown value in line 1");
         assert!(why("{% if title %}", TemplateFormat::Text).starts_with("has a syntax error"));
         assert!(
             why(r#"{"a": "{{ title }}"}"#, TemplateFormat::Json).contains("put no quotes around")

@@ -31,12 +31,7 @@ pub(super) fn vm(id: u32, name: &str) -> VmRef {
 }
 
 pub(super) fn event(vm: Option<VmRef>, kind: EventKind) -> Event {
-    Event {
-        at: AT,
-        node: node(),
-        vm,
-        kind,
-    }
+    Event { at: AT, node: node(), vm, kind }
 }
 
 /// A change of VM 101 (web) from 1 vCPU to `to`. Afterwards QEMU reports `now` vCPUs.
@@ -51,17 +46,9 @@ pub(super) fn vcpus(to: u32, now: Option<u32>, outcome: Outcome) -> Event {
         method: Method::Vcpus,
         from: Amount::Cpu(Cores::whole(1)),
         to: Amount::Cpu(Cores::whole(to)),
-        reason: Reason::NeedsMore {
-            need: Amount::Cpu(Cores::from_f64(3.6)),
-        },
+        reason: Reason::NeedsMore { need: Amount::Cpu(Cores::from_f64(3.6)) },
     };
-    let done = ChangeResult {
-        change,
-        outcome,
-        now,
-        at: AT,
-        took: Duration::from_millis(1_230),
-    };
+    let done = ChangeResult { change, outcome, now, at: AT, took: Duration::from_millis(1_230) };
     event(Some(vm(101, "web")), EventKind::Changed(Box::new(done)))
 }
 
@@ -100,24 +87,11 @@ pub(super) fn refused(id: u32, why: &str) -> Event {
 }
 
 pub(super) fn degraded(what: &str, why: &str) -> Event {
-    event(
-        None,
-        EventKind::Degraded {
-            what: what.to_owned().into(),
-            why: why.to_owned(),
-        },
-    )
+    event(None, EventKind::Degraded { what: what.to_owned().into(), why: why.to_owned() })
 }
 
 pub(super) fn recovered(what: &str, after: Duration) -> Event {
-    event(
-        None,
-        EventKind::Recovered {
-            what: what.to_owned().into(),
-            after,
-            why: None,
-        },
-    )
+    event(None, EventKind::Recovered { what: what.to_owned().into(), after, why: None })
 }
 
 pub(super) fn wants_more(resource: Resource) -> Event {

@@ -138,60 +138,18 @@ mod tests {
         assert!(!Route::default().accepts(&vcpus(4, Some(4), Outcome::Applied)));
         let errors = BTreeSet::from([Severity::Error]);
         let routes = [
-            (
-                Route {
-                    severities: errors,
-                    ..Route::default()
-                },
-                false,
-            ),
-            (
-                Route {
-                    events: [Topic::Refused].into(),
-                    ..Route::default()
-                },
-                true,
-            ),
-            (
-                Route {
-                    events: [Topic::Degraded].into(),
-                    ..Route::default()
-                },
-                false,
-            ),
-            (
-                Route {
-                    vms: [102.try_into().unwrap()].into(),
-                    ..Route::default()
-                },
-                false,
-            ),
-            (
-                Route {
-                    tags: ["prod".to_owned()].into(),
-                    ..Route::default()
-                },
-                true,
-            ),
-            (
-                Route {
-                    tags: ["test".to_owned()].into(),
-                    ..Route::default()
-                },
-                false,
-            ),
+            (Route { severities: errors, ..Route::default() }, false),
+            (Route { events: [Topic::Refused].into(), ..Route::default() }, true),
+            (Route { events: [Topic::Degraded].into(), ..Route::default() }, false),
+            (Route { vms: [102.try_into().unwrap()].into(), ..Route::default() }, false),
+            (Route { tags: ["prod".to_owned()].into(), ..Route::default() }, true),
+            (Route { tags: ["test".to_owned()].into(), ..Route::default() }, false),
         ];
         for (route, takes) in routes {
             assert_eq!(route.accepts(&event), takes, "{route:?}");
         }
-        let only_one_vm = Route {
-            vms: [102.try_into().unwrap()].into(),
-            ..Route::default()
-        };
-        assert!(
-            only_one_vm.accepts(&degraded("quorum", "no quorum")),
-            "events of no VM pass"
-        );
+        let only_one_vm = Route { vms: [102.try_into().unwrap()].into(), ..Route::default() };
+        assert!(only_one_vm.accepts(&degraded("quorum", "no quorum")), "events of no VM pass");
     }
 
     #[test]
@@ -215,10 +173,7 @@ mod tests {
 
     #[test]
     fn the_key_ignores_figures_in_texts_but_not_sizes() {
-        assert_eq!(
-            key_with_reason("3.1 cores in use"),
-            key_with_reason("2.7 cores in use")
-        );
+        assert_eq!(key_with_reason("3.1 cores in use"), key_with_reason("2.7 cores in use"));
         let size = |to| DedupKey::for_event(&vcpus(to, Some(to), Outcome::Applied));
         assert_ne!(size(2), size(4));
         let other_vm = DedupKey::for_event(&refused(102, "3.1 cores in use"));
@@ -229,17 +184,10 @@ mod tests {
     fn a_problem_has_the_name_that_its_end_has() {
         assert_eq!(
             problems(&wants_more(Resource::Cpu)),
-            [
-                "vm-101-cpu-max",
-                "vm-101-cpu-ceiling",
-                "vm-101-cpu-failover"
-            ]
-            .map(|name| Problem::from(name.to_owned()))
+            ["vm-101-cpu-max", "vm-101-cpu-ceiling", "vm-101-cpu-failover"]
+                .map(|name| Problem::from(name.to_owned()))
         );
-        assert_eq!(
-            problems(&degraded("quorum", "no quorum")),
-            [Problem::Quorum]
-        );
+        assert_eq!(problems(&degraded("quorum", "no quorum")), [Problem::Quorum]);
         assert!(problems(&refused(101, "no")).is_empty());
     }
 }

@@ -30,12 +30,8 @@ const URL_FIELDS: usize = 8;
 const NAME: usize = 40;
 
 /// The characters of a field that are encoded in an address. The tokens of Telegram have a colon.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~')
-    .remove(b':');
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Webhook {
@@ -124,9 +120,7 @@ impl Webhook {
     /// A field that the address or the body of `preset` needs, and that the webhook does not have.
     fn missing_field(&self, preset: &Preset) -> Option<&str> {
         let is_missing = |field: &&str| !self.fields.contains_key(*field);
-        let in_url = self
-            .inline_url()
-            .and_then(|url| fields_in(url).find(is_missing));
+        let in_url = self.inline_url().and_then(|url| fields_in(url).find(is_missing));
         in_url.or(preset.fields.iter().copied().find(is_missing))
     }
 
@@ -141,10 +135,7 @@ impl Webhook {
     /// Reports an invalid address or template.
     fn check(&self, section: &Section<'_>) {
         // Templates can use a value as text or as a number.
-        let fields = self
-            .fields
-            .keys()
-            .map(|name| (name.clone(), "1".to_owned()));
+        let fields = self.fields.keys().map(|name| (name.clone(), "1".to_owned()));
         let fields = fields.collect();
         match self.inline_url().map(|url| address(url, &fields)) {
             Some(Ok(url)) => http::check(section, "url", &url),
@@ -265,11 +256,7 @@ pub(super) fn body(
     };
     let fields = Value::from(fields.clone());
     let values = minijinja::context! { fields => fields, ..message.values() };
-    render(
-        template,
-        TemplateFormat::from_content_type(&settings.content_type),
-        values,
-    )
+    render(template, TemplateFormat::from_content_type(&settings.content_type), values)
 }
 
 /// `text` with at most `max` characters; a longer text ends in "…". Line breaks are kept.
@@ -312,14 +299,8 @@ mod tests {
             let fields = [("token".to_owned(), token.to_owned())].into();
             address(telegram, &fields).unwrap().to_string()
         };
-        assert_eq!(
-            with("123:Ab-c_d"),
-            "https://api.telegram.org/bot123:Ab-c_d/sendMessage"
-        );
-        assert_eq!(
-            with("1/../x?y#"),
-            "https://api.telegram.org/bot1%2F..%2Fx%3Fy%23/sendMessage"
-        );
+        assert_eq!(with("123:Ab-c_d"), "https://api.telegram.org/bot123:Ab-c_d/sendMessage");
+        assert_eq!(with("1/../x?y#"), "https://api.telegram.org/bot1%2F..%2Fx%3Fy%23/sendMessage");
         let why = address(telegram, &BTreeMap::new()).unwrap_err();
         assert!(why.contains("keys under fields"), "{why}");
     }
@@ -327,9 +308,6 @@ mod tests {
     #[test]
     fn a_header_cannot_carry_a_second_one() {
         let answer = http::header_value("X-Token", "abc\r\nX-Other: 1").unwrap_err();
-        assert!(
-            !answer.failure_text().unwrap().contains("abc"),
-            "{answer:?}"
-        );
+        assert!(!answer.failure_text().unwrap().contains("abc"), "{answer:?}");
     }
 }

@@ -8,15 +8,8 @@ use serde::{Serialize, Serializer};
 use vm_autoscale_config::{Scalar, ValueForm};
 use vm_autoscale_model::{Moment, Zone};
 
-const DAYS: [&str; 7] = [
-    "monday",
-    "tuesday",
-    "wednesday",
-    "thursday",
-    "friday",
-    "saturday",
-    "sunday",
-];
+const DAYS: [&str; 7] =
+    ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 /// The value of `notify.weekly`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -113,16 +106,9 @@ mod tests {
         ] {
             assert_eq!(Weekly::read(text).unwrap().show(), shown);
         }
-        for text in [
-            "",
-            "monday",
-            "08:00",
-            "mo 08:00",
-            "mon 24:00",
-            "mon 8:0",
-            "mon -1:00",
-            "mon 8:00 pm",
-        ] {
+        for text in
+            ["", "monday", "08:00", "mo 08:00", "mon 24:00", "mon 8:0", "mon -1:00", "mon 8:00 pm"]
+        {
             assert!(Weekly::read(text).is_err(), "{text}");
         }
     }
@@ -144,18 +130,9 @@ mod tests {
     #[test]
     fn each_week_has_one_time_also_when_the_clocks_change() {
         let (spring, autumn) = ("2027-03-23T00:00:00Z", "2027-10-26T00:00:00Z");
-        assert_eq!(
-            appointed("monday 08:00", spring, 7),
-            ["03-22T07:00", "03-29T06:00"]
-        );
-        assert_eq!(
-            appointed("sunday 02:30", spring, 7),
-            ["03-21T01:30", "03-28T01:30"]
-        );
-        assert_eq!(
-            appointed("sunday 02:30", autumn, 7),
-            ["10-24T00:30", "10-31T00:30"]
-        );
+        assert_eq!(appointed("monday 08:00", spring, 7), ["03-22T07:00", "03-29T06:00"]);
+        assert_eq!(appointed("sunday 02:30", spring, 7), ["03-21T01:30", "03-28T01:30"]);
+        assert_eq!(appointed("sunday 02:30", autumn, 7), ["10-24T00:30", "10-31T00:30"]);
         assert_eq!(Weekly::Off.last(Moment::default(), &Zone::default()), None);
     }
 }

@@ -101,10 +101,7 @@ mod tests {
     #[test]
     fn text_from_outside_becomes_one_clean_line_of_limited_length() {
         assert_eq!(
-            line(
-                "unable to\n\tplug\r\nBcc: all@example.com\x1b[2J\u{202e}",
-                TEXT
-            ),
+            line("unable to\n\tplug\r\nBcc: all@example.com\x1b[2J\u{202e}", TEXT),
             "unable to plug Bcc: all@example.com?[2J?"
         );
         let megabyte = "x".repeat(1 << 20);

@@ -34,11 +34,7 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(shared: Weak<NotifierContext>, post: Arc<ChannelState>) -> Self {
-        Self {
-            shared,
-            post,
-            accepted: Default::default(),
-        }
+        Self { shared, post, accepted: Default::default() }
     }
 
     /// Runs until the channel or the notifier is removed.

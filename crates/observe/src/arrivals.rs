@@ -48,9 +48,7 @@ impl Arrivals {
                     config.memory_given()
                 };
                 // The file does not show what the VM has plugged.
-                let grown = config
-                    .virtio_mem
-                    .and_then(|_| nodes::reported_memory(layout, *vm));
+                let grown = config.virtio_mem.and_then(|_| nodes::reported_memory(layout, *vm));
                 let size = size.max(grown.unwrap_or_default());
                 let lacks = unoccupied_memory(used, config, config.is_pinned(), size);
                 arriving.push((*vm, lacks));
@@ -91,12 +89,7 @@ mod tests {
         fs::write(scope.join("memory.current"), format!("{}\n", 1 << 30)).unwrap();
         fs::write(scope.join("memory.stat"), "file 0\n").unwrap();
         assert_eq!(read("pve2", locked), [(vm, Mib(2048))]);
-        for (owner, lock) in [
-            ("pve1", ""),
-            ("pve1", locked),
-            ("pve2", locked),
-            ("pve2", ""),
-        ] {
+        for (owner, lock) in [("pve1", ""), ("pve1", locked), ("pve2", locked), ("pve2", "")] {
             assert_eq!(read(owner, lock), [], "{owner}, {lock}");
         }
     }

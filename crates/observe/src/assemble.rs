@@ -56,10 +56,7 @@ impl Readings {
             settings: (vm.running_changes.is_empty() && vm.unreadable.is_none())
                 .then_some(vm.configured_options),
         };
-        self.vms
-            .iter()
-            .map(|(id, vm)| (*id, presence(vm)))
-            .collect()
+        self.vms.iter().map(|(id, vm)| (*id, presence(vm))).collect()
     }
 
     /// Joins the readings with the findings of the cluster.
@@ -73,17 +70,11 @@ impl Readings {
                 vm.set_by_agent = methods_set_by_agent(vm, &cluster);
                 // The agent never scales `cores` or `args` of a VM, so the present values are the configured ones.
                 let ConfiguredOptions {
-                    max_vcpus,
-                    virtio_mem,
-                    has_vcpu_slots,
-                    vcpus: present,
-                    ..
+                    max_vcpus, virtio_mem, has_vcpu_slots, vcpus: present, ..
                 } = vm.configured_options;
                 // A baseline lags behind a power cycle for a moment. Its unset `vcpus` must not mean all cores of a new ceiling.
                 let lags = configured.max_vcpus != max_vcpus;
-                let vcpus = configured
-                    .vcpus
-                    .or(present.filter(|_| lags && !has_vcpu_slots));
+                let vcpus = configured.vcpus.or(present.filter(|_| lags && !has_vcpu_slots));
                 vm.configured_options = ConfiguredOptions {
                     max_vcpus,
                     virtio_mem,
@@ -111,10 +102,7 @@ impl Readings {
                 cluster.before_prepare.get(id).copied().unwrap_or_default();
             // Reclaimed memory leaves no record. Unless pvestatd moves the balloon, only an agent takes it below the file's size.
             let balloon = &vm.memory.balloon;
-            let is_reduced = balloon
-                .actual
-                .get()
-                .is_some_and(|has| has + Mib(1) < in_file);
+            let is_reduced = balloon.actual.get().is_some_and(|has| has + Mib(1) < in_file);
             let is_taken_over =
                 balloon.shares == Some(0) && vm.configured_options.shares != Some(0);
             if (is_reduced && !vm.memory.auto_ballooning().can_raise() || is_taken_over)
@@ -155,11 +143,6 @@ fn methods_set_by_agent(vm: &VmView, cluster: &ClusterFindings) -> Vec<Method> {
         value.is_some() && cluster.agent_values.get(&(vm.id, *option)) == Some(&value)
     };
     // `shares` is not a size: an admin can have set `balloon` after the agent set `shares`.
-    let sizes = SizeOption::ALL
-        .into_iter()
-        .filter(|option| *option != SizeOption::Shares);
-    sizes
-        .filter(is_agents)
-        .map(|option| option.method_of(vm.kind()))
-        .collect()
+    let sizes = SizeOption::ALL.into_iter().filter(|option| *option != SizeOption::Shares);
+    sizes.filter(is_agents).map(|option| option.method_of(vm.kind())).collect()
 }

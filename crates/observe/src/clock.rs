@@ -34,12 +34,7 @@ pub(super) struct TimePoint {
 
 impl OwnClock {
     pub(super) fn start() -> Self {
-        Self {
-            began: Instant::now(),
-            began_at: clock::now(),
-            ahead: 0,
-            reported: 0,
-        }
+        Self { began: Instant::now(), began_at: clock::now(), ahead: 0, reported: 0 }
     }
 
     /// The time since the observer began.
@@ -65,12 +60,7 @@ impl OwnClock {
         if (ahead - self.ahead).abs() > SET {
             self.ahead = ahead;
         }
-        TimePoint {
-            at,
-            own,
-            now: shifted(own, self.ahead),
-            ahead: self.ahead,
-        }
+        TimePoint { at, own, now: shifted(own, self.ahead), ahead: self.ahead }
     }
 }
 
@@ -115,11 +105,8 @@ mod tests {
         let mut clock = OwnClock::start();
         let start = clock.began_at;
         let second = Duration::from_secs;
-        let mut reading = Reading::known(
-            1,
-            clock.now_at(second(10), start + second(10)).own,
-            Source::Qemu,
-        );
+        let mut reading =
+            Reading::known(1, clock.now_at(second(10), start + second(10)).own, Source::Qemu);
         // The node's clock loses some milliseconds, then an hour, then it gains a day.
         for (at, node) in [
             (13, start + second(13) - Duration::from_millis(40)),

@@ -40,11 +40,7 @@ pub(super) struct HostSize {
 impl HostSize {
     /// `cpus` are the logical CPUs. On a node with efficiency cores, they are more than the capacity in `host`.
     pub(super) fn new(host: &HostView, cpus: u32, alarm: Arc<Notify>) -> Self {
-        Self {
-            alarm,
-            cpus,
-            memory: host.memory_total,
-        }
+        Self { alarm, cpus, memory: host.memory_total }
     }
 }
 
@@ -125,23 +121,11 @@ impl Kills {
         // The counters of a container that was started again begin at zero.
         let before = before.filter(|it| it.counters.0 <= ooms && it.counters.1 <= kills);
         let Some(before) = before else {
-            return Self {
-                counters,
-                is_announced: false,
-                at_limit: ooms.min(kills),
-            };
+            return Self { counters, is_announced: false, at_limit: ooms.min(kills) };
         };
         let (was_full, new) = (ooms > before.counters.0, kills - before.counters.1);
-        let own = if was_full || before.is_announced {
-            new
-        } else {
-            0
-        };
-        Self {
-            counters,
-            is_announced: was_full && new == 0,
-            at_limit: before.at_limit + own,
-        }
+        let own = if was_full || before.is_announced { new } else { 0 };
+        Self { counters, is_announced: was_full && new == 0, at_limit: before.at_limit + own }
     }
 }
 
@@ -207,9 +191,7 @@ impl WatchedContainer {
     }
 
     fn group(&mut self, layout: &Layout, vm: VmId) -> ContainerCgroup {
-        self.group
-            .get_or_insert_with(|| ContainerCgroup::new(layout, vm))
-            .clone()
+        self.group.get_or_insert_with(|| ContainerCgroup::new(layout, vm)).clone()
     }
 
     fn sample_cpu(&mut self, group: &ContainerCgroup, point: TimePoint) -> Option<String> {
@@ -245,16 +227,10 @@ impl WatchedContainer {
             self.pressure_events =
                 ContainerPressure::between(&before, &memory, span, &mut self.gauge);
             let last = &mut self.last_pressure_events;
-            last.under_pressure = self
-                .pressure_events
-                .under_pressure
-                .then_some(at)
-                .or(last.under_pressure);
-            last.out_of_memory = self
-                .pressure_events
-                .out_of_memory
-                .then_some(at)
-                .or(last.out_of_memory);
+            last.under_pressure =
+                self.pressure_events.under_pressure.then_some(at).or(last.under_pressure);
+            last.out_of_memory =
+                self.pressure_events.out_of_memory.then_some(at).or(last.out_of_memory);
         }
         if self.pressure_events.under_pressure || self.pressure_events.at_limit {
             self.squeezed = Some(point.now);
@@ -302,10 +278,7 @@ impl WatchedContainer {
         if view.power != Power::Running {
             // The state can be unknown during a start. The kept CPU time lets the next reading detect that start.
             *self = match view.power {
-                Power::Stopped => Self {
-                    cpu_time: Duration::MAX,
-                    ..Self::default()
-                },
+                Power::Stopped => Self { cpu_time: Duration::MAX, ..Self::default() },
                 _ => Self {
                     cpu_time: self.cpu_time,
                     started: self.started,
@@ -347,11 +320,7 @@ impl WatchedContainer {
         host: &HostSize,
     ) {
         let repeated = self.last_usage.repeated(point.at);
-        let read_error = if repeated.is_some() {
-            None
-        } else {
-            self.sample_cpu(group, point)
-        };
+        let read_error = if repeated.is_some() { None } else { self.sample_cpu(group, point) };
         if let Some(started) = self.started {
             view.uptime = Reading::known(point.own.since(started), point.own, Source::Cgroup);
         }
@@ -403,10 +372,8 @@ impl WatchedContainer {
         };
         let misses = &mut self.cache_misses;
         let reads = misses.is_due.then(|| group.disk_reads().ok()).flatten();
-        let counters = reads.map(|read| Counters {
-            read,
-            reread: memory.refaults.saturating_mul(PAGE),
-        });
+        let counters =
+            reads.map(|read| Counters { read, reread: memory.refaults.saturating_mul(PAGE) });
         misses.record_counters(point.own, size, memory.was_full(&memory), counters);
         view.memory.cache_misses = misses.per_second();
     }

@@ -72,11 +72,7 @@ pub(super) struct GuestEntry {
 impl GuestEntry {
     /// The configuration, or the last readable one.
     pub(super) fn last_config(&self) -> Option<&VmConfig> {
-        self.config
-            .as_ref()
-            .ok()
-            .or(self.last.as_ref())
-            .map(Arc::as_ref)
+        self.config.as_ref().ok().or(self.last.as_ref()).map(Arc::as_ref)
     }
 }
 
@@ -155,10 +151,7 @@ impl Files {
         };
         let configs = Vec::from_iter(guests.iter().filter_map(tagged));
         let last = &mut self.tagged;
-        if last.configs != configs
-            || last
-                .read_at
-                .is_none_or(|at| at.elapsed() >= DATACENTER_EVERY)
+        if last.configs != configs || last.read_at.is_none_or(|at| at.elapsed() >= DATACENTER_EVERY)
         {
             let ids = Vec::from_iter(configs.iter().map(|(vm, _)| *vm));
             // A guest whose records cannot be read keeps its last size.
@@ -207,10 +200,7 @@ impl Files {
         let list = VmList::read(&self.layout).map_err(|e| e.to_string())?;
         // The list can be a second older than the counters, because pmxcfs generates each file only when the kernel's
         // cache of its attributes has expired (cfs-plug-func.c). The next tick then reads the list again.
-        self.counters = Some(Counters {
-            vmlist: Some(list.version),
-            ..now
-        });
+        self.counters = Some(Counters { vmlist: Some(list.version), ..now });
         let mut vms = BTreeMap::new();
         for (vm, guest) in list.valid_guests() {
             let config = self.config(vm, &guest.node, guest.version);
@@ -219,12 +209,7 @@ impl Files {
             let owner = guest.node.clone();
             vms.insert(
                 vm,
-                GuestEntry {
-                    owner,
-                    kind: guest.kind.unwrap_or_default(),
-                    config,
-                    last,
-                },
+                GuestEntry { owner, kind: guest.kind.unwrap_or_default(), config, last },
             );
         }
         // A guest with an unreadable entry keeps its last known state.
@@ -264,14 +249,13 @@ impl Files {
         match pmxcfs::read_vm_config(&self.layout, owner, vm) {
             Ok(Some(text)) => {
                 let config = Arc::new(VmConfig::parse(&text));
-                self.known
-                    .insert(vm, (owner.clone(), Some(version), Arc::clone(&config)));
+                self.known.insert(vm, (owner.clone(), Some(version), Arc::clone(&config)));
                 Ok(config)
             }
             // The guest moved or was deleted after the list was read. The next list will contain that.
-            Ok(None) => Err(format!(
-                "the guest's configuration is not under node {owner} any more"
-            )),
+            Ok(None) => {
+                Err(format!("the guest's configuration is not under node {owner} any more"))
+            }
             Err(e) => Err(e.to_string()),
         }
     }

@@ -116,14 +116,8 @@ impl RecentSizes {
         self.earlier.extend((had != size).then_some((had, now)));
         self.earlier.retain(|(_, until)| *until >= collected);
         let sizes = self.earlier.iter().map(|(size, _)| *size);
-        let (least, most) = (
-            sizes.clone().fold(size, Ord::min),
-            sizes.fold(size, Ord::max),
-        );
-        let need = needed.clamp(
-            least.saturating_sub(available),
-            most.saturating_sub(available),
-        );
+        let (least, most) = (sizes.clone().fold(size, Ord::min), sizes.fold(size, Ord::max));
+        let need = needed.clamp(least.saturating_sub(available), most.saturating_sub(available));
         self.last = Some((size, need));
         need
     }
@@ -143,10 +137,7 @@ pub(super) struct VmPressure {
 
 impl StatsTracker {
     pub fn new(system: GuestSystem) -> Self {
-        Self {
-            system,
-            ..Self::default()
-        }
+        Self { system, ..Self::default() }
     }
 
     pub(super) fn system(&self) -> GuestSystem {
@@ -336,10 +327,7 @@ impl StatsTracker {
             need: has.saturating_sub(available),
             available,
         });
-        self.pressure_events = VmPressure {
-            out_of_memory: kills > 0,
-            pressure,
-        };
+        self.pressure_events = VmPressure { out_of_memory: kills > 0, pressure };
         self.pressure_events
     }
 }

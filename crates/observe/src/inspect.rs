@@ -115,9 +115,7 @@ pub async fn inspect(
 fn check_readable(vm: VmId, config: &VmConfig) -> Result<(), String> {
     let kind = config.kind();
     config.fault(vm).map_or(Ok(()), |fault| {
-        Err(format!(
-            "the configuration of {kind} {vm} is not readable: {fault}"
-        ))
+        Err(format!("the configuration of {kind} {vm} is not readable: {fault}"))
     })
 }
 
@@ -179,9 +177,7 @@ pub struct VmReadings {
 
 /// The memory that the balloon leaves to a running VM, if that is less than its `config` says. No file shows reclaimed memory.
 pub async fn reduced_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<Mib> {
-    moved_balloon(layout, vm, config)
-        .await
-        .filter(|has| *has < config.memory_given())
+    moved_balloon(layout, vm, config).await.filter(|has| *has < config.memory_given())
 }
 
 /// The same if it is less, or more without auto-ballooning, as after the release of a VM that needed more.
@@ -205,9 +201,7 @@ impl VmReadings {
 
             Ok(process.map(|process| {
                 let threads = process.vcpu_threads().map(|threads| threads.len() as u32);
-                let is_new = process
-                    .uptime()
-                    .is_ok_and(|uptime| uptime < VmView::LONGEST_BOOT);
+                let is_new = process.uptime().is_ok_and(|uptime| uptime < VmView::LONGEST_BOOT);
                 (threads.ok(), process.deflates_on_oom(), is_new)
             }))
         };
@@ -217,8 +211,7 @@ impl VmReadings {
             None => None,
         };
         let answers = answers.filter(|it| {
-            !it.as_ref()
-                .is_ok_and(|answers| crate::vm::is_only_backup(config, answers))
+            !it.as_ref().is_ok_and(|answers| crate::vm::is_only_backup(config, answers))
         });
         let (vcpus, deflates_on_oom, may_be_booting) = process.unwrap_or_default();
         Ok(Self {
@@ -248,11 +241,7 @@ impl VmReadings {
 
     /// `config` with the system of the guest, if only its statistics show that.
     pub fn with_known_system(&self, config: &VmConfig) -> VmConfig {
-        if self.reports_as_linux() {
-            config.as_linux()
-        } else {
-            config.clone()
-        }
+        if self.reports_as_linux() { config.as_linux() } else { config.clone() }
     }
 
     /// The memory that the balloon leaves to the guest and that virtio-mem adds, if QEMU reports it.
@@ -262,9 +251,7 @@ impl VmReadings {
 
     /// The part of that memory which virtio-mem adds.
     pub fn plugged_growth(&self) -> Mib {
-        let memory = self
-            .answered()
-            .and_then(|answers| answers.memory.as_ref().ok());
+        let memory = self.answered().and_then(|answers| answers.memory.as_ref().ok());
         memory.map_or(Mib::ZERO, |memory| memory.growth())
     }
 
@@ -377,9 +364,7 @@ fn balloon_remarks(answers: Option<&Answers>, system: GuestSystem, automatic: bo
     let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
     // Windows reports only the part of its file cache that is in use at the moment. The total of a deflating guest
     // includes its balloon.
-    let cache = stats
-        .filter(|_| system == GuestSystem::Linux)
-        .and_then(own_cache);
+    let cache = stats.filter(|_| system == GuestSystem::Linux).and_then(own_cache);
     cache.into_iter().chain(automatic).collect()
 }
 

@@ -106,9 +106,7 @@ fn prepend(usage: &mut CpuUsage, earlier: CpuUsage) {
     usage.samples.splice(..0, earlier.samples);
     let samples = usage.samples.iter();
     let seconds: f64 = samples.clone().map(|it| it.span.as_secs_f64()).sum();
-    let used: f64 = samples
-        .map(|it| it.mean.as_f64() * it.span.as_secs_f64())
-        .sum();
+    let used: f64 = samples.map(|it| it.mean.as_f64() * it.span.as_secs_f64()).sum();
     usage.mean = Cores::from_f64(used / seconds);
 }
 
@@ -121,22 +119,11 @@ mod tests {
     fn a_change_is_read_only_by_numbers_that_began_after_it() {
         let (mut late, vm) = (Undelivered::default(), VmId::try_from(101).unwrap());
         late.changed(vm, Duration::from_secs(5));
-        assert!(
-            late.take_numbers().is_empty() && late.is_changed(vm),
-            "the reading is late"
-        );
+        assert!(late.take_numbers().is_empty() && late.is_changed(vm), "the reading is late");
         for (second, is_current) in [(4, false), (6, true)] {
             let at = Duration::from_secs(second);
             let stat = Err("not read".to_owned());
-            let (cpu, process) = (
-                CpuTime {
-                    polled: None,
-                    worked: None,
-                    at,
-                    stat,
-                },
-                Ok(None),
-            );
+            let (cpu, process) = (CpuTime { polled: None, worked: None, at, stat }, Ok(None));
             late.add_numbers(vm, at, Numbers { cpu, process });
             assert_eq!(late.take_numbers().contains_key(&vm), is_current);
             assert_eq!(late.is_changed(vm), !is_current);

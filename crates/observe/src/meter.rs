@@ -128,15 +128,9 @@ impl CpuMeter {
     /// The fraction of quota periods with throttling, between `start` or an earlier sample and `now`.
     fn throttled(&self, start: CpuStat, now: CpuStat) -> Option<Percent> {
         let recent = self.recent.first().unwrap_or(start);
-        let before = if recent.periods < start.periods {
-            recent
-        } else {
-            start
-        };
+        let before = if recent.periods < start.periods { recent } else { start };
         let periods = now.periods - before.periods;
-        let held_back = now
-            .throttled_periods
-            .saturating_sub(before.throttled_periods);
+        let held_back = now.throttled_periods.saturating_sub(before.throttled_periods);
         let fraction = || held_back as f64 / periods.max(PERIODS) as f64;
         (periods > 0).then(|| Percent::from_fraction(fraction()))
     }
@@ -154,10 +148,7 @@ mod tests {
     use super::*;
 
     fn counters(used_usec: u64) -> CpuStat {
-        CpuStat {
-            usage: Duration::from_micros(used_usec),
-            ..CpuStat::default()
-        }
+        CpuStat { usage: Duration::from_micros(used_usec), ..CpuStat::default() }
     }
 
     fn second(n: u64) -> Duration {
@@ -173,14 +164,8 @@ mod tests {
         let usage = meter.read_out().unwrap();
         assert_eq!(usage.mean, Cores::from_f64(1.4));
         let means: Vec<Cores> = usage.samples.iter().map(|sample| sample.mean).collect();
-        assert_eq!(
-            means,
-            [Cores::milli(100), Cores::whole(4), Cores::milli(100)]
-        );
-        assert_eq!(
-            usage.throttled, None,
-            "without periods there is no CPU limit"
-        );
+        assert_eq!(means, [Cores::milli(100), Cores::whole(4), Cores::milli(100)]);
+        assert_eq!(usage.throttled, None, "without periods there is no CPU limit");
     }
 
     #[test]
@@ -220,10 +205,7 @@ mod tests {
         let mut last = LastUsage::default();
         last.record(second(2), &usage);
         let repeated = last.repeated(Duration::from_millis(2100)).unwrap();
-        let sample = CpuSample {
-            span: Duration::ZERO,
-            mean: Cores::milli(500),
-        };
+        let sample = CpuSample { span: Duration::ZERO, mean: Cores::milli(500) };
         assert_eq!(repeated.value().unwrap().samples, [sample]);
         assert_eq!(last.repeated(second(3)), None);
     }

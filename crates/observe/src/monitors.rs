@@ -140,11 +140,7 @@ impl Monitors {
     /// Waits until all visits have ended, unless they hang.
     pub(super) async fn finish_visits(&mut self) {
         let all_ended = async {
-            while self
-                .queries
-                .values()
-                .any(|query| query.is_running && query.is_visit)
-            {
+            while self.queries.values().any(|query| query.is_running && query.is_visit) {
                 self.next_end().await;
             }
         };
@@ -202,16 +198,12 @@ impl Monitors {
     }
 
     pub(super) fn retain_vms(&mut self, runs: impl Fn(VmId) -> bool) {
-        self.queries
-            .retain(|vm, query| query.is_running || runs(*vm));
+        self.queries.retain(|vm, query| query.is_running || runs(*vm));
     }
 
     /// The number of monitors that did not answer the last query.
     pub(super) fn silent(&self) -> usize {
-        self.queries
-            .values()
-            .filter(|query| query.silent > 0)
-            .count()
+        self.queries.values().filter(|query| query.silent > 0).count()
     }
 
     /// Starts a query, whether it is due or not.
@@ -223,11 +215,7 @@ impl Monitors {
         };
         self.queries.insert(vm, query);
         let is_slow = query.slow.is_some();
-        let limit = if is_slow {
-            qmp::LONG_BORROW
-        } else {
-            qmp::BORROW
-        };
+        let limit = if is_slow { qmp::LONG_BORROW } else { qmp::BORROW };
         // A visit waits for no other VM.
         let slots = match (is_slow, query.is_visit) {
             (true, _) => Some(Arc::clone(&self.slow_slots)),
@@ -280,11 +268,7 @@ impl QueryState {
     /// Stores that the query has ended after `took`.
     fn end(&mut self, has_answered: bool, took: Duration) {
         self.is_running = false;
-        self.silent = if has_answered {
-            0
-        } else {
-            self.silent.saturating_add(1)
-        };
+        self.silent = if has_answered { 0 } else { self.silent.saturating_add(1) };
         let stays_slow = self.slow.is_some() && took > qmp::BORROW;
         let is_slow = stays_slow || qmp::borrow_after(self.silent) > qmp::BORROW;
         self.slow = is_slow.then_some(took);
@@ -293,17 +277,10 @@ impl QueryState {
     fn is_due(self, guest_state: GuestState, now: Instant) -> bool {
         let pause = match (self.silent, guest_state) {
             (0, GuestState::Unknown | GuestState::Busy) => Duration::ZERO,
+            (0, GuestState::Tight { has_new_statistics: true }) => LOW_MEMORY_INTERVAL,
             (
                 0,
-                GuestState::Tight {
-                    has_new_statistics: true,
-                },
-            ) => LOW_MEMORY_INTERVAL,
-            (
-                0,
-                GuestState::Tight {
-                    has_new_statistics: false,
-                }
+                GuestState::Tight { has_new_statistics: false }
                 | GuestState::Boots
                 | GuestState::Paused,
             ) => SHORT_INTERVAL,
@@ -315,9 +292,7 @@ impl QueryState {
             }
         };
         // Other clients have a slow monitor for at least half of the time.
-        let least = self
-            .slow
-            .map_or(Duration::ZERO, |took| SLOW_INTERVAL.max(took * 2));
+        let least = self.slow.map_or(Duration::ZERO, |took| SLOW_INTERVAL.max(took * 2));
         let pause = pause.max(least);
         !self.is_running && now.saturating_duration_since(self.at) >= pause
     }
@@ -351,35 +326,13 @@ mod tests {
     fn a_guest_under_memory_pressure_is_asked_when_it_has_news_and_a_silent_monitor_ever_more_seldom()
      {
         assert_eq!(pause(0, GuestState::Calm), 5);
-        assert_eq!(
-            pause(
-                0,
-                GuestState::Tight {
-                    has_new_statistics: true
-                }
-            ),
-            2
-        );
-        assert_eq!(
-            pause(
-                0,
-                GuestState::Tight {
-                    has_new_statistics: false
-                }
-            ),
-            1
-        );
+        assert_eq!(pause(0, GuestState::Tight { has_new_statistics: true }), 2);
+        assert_eq!(pause(0, GuestState::Tight { has_new_statistics: false }), 1);
         assert_eq!(pause(0, GuestState::Paused), 1);
         assert_eq!(pause(0, GuestState::Boots), 1);
         assert_eq!(pause(0, GuestState::Unknown), 0);
-        let silent = [1, 2, 3, 4, 5, 6, 99].map(|n| {
-            pause(
-                n,
-                GuestState::Tight {
-                    has_new_statistics: false,
-                },
-            )
-        });
+        let silent = [1, 2, 3, 4, 5, 6, 99]
+            .map(|n| pause(n, GuestState::Tight { has_new_statistics: false }));
         assert_eq!(silent, [1, 2, 4, 8, 10, 10, 10]);
     }
 
@@ -436,11 +389,8 @@ mod tests {
         std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let _listener = tokio::net::UnixListener::bind(&socket).unwrap();
         let mut monitors = Monitors::new(Handle::current());
-        let question = || Question {
-            vm,
-            guest_state: GuestState::Unknown,
-            questions: Questions::SIZES,
-        };
+        let question =
+            || Question { vm, guest_state: GuestState::Unknown, questions: Questions::SIZES };
         let awaited = monitors.start_due(&layout, vec![question()]);
         monitors.wait_for(awaited).await;
         let first = monitors.take_ended();

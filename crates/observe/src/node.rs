@@ -70,23 +70,13 @@ impl Node {
         let (memory_total, memory_available) = match NodeMemory::read(&layout.proc()) {
             Ok(memory) => {
                 (demand.arc, demand.swapped) = (memory.arc_reclaimable, memory.swapped);
-                (
-                    memory.total,
-                    Reading::known(memory.free(), now, Source::Proc),
-                )
+                (memory.total, Reading::known(memory.free(), now, Source::Proc))
             }
             Err(e) => (Mib::ZERO, Reading::unknown(e.to_string())),
         };
         demand.refills_huge_pages = khugepaged::keeps_refilling(layout);
         demand.is_strained = self.strain.read(&layout.proc(), at);
-        HostView {
-            cpus,
-            cpu_used,
-            memory_total,
-            memory_available,
-            unselected,
-            demand,
-        }
+        HostView { cpus, cpu_used, memory_total, memory_available, unselected, demand }
     }
 
     /// Whether the available memory has changed notably, so that the memory of all guests must be read now. With their older

@@ -180,10 +180,7 @@ impl Observer {
     /// The last readings of the managed VM `vm`; `None` right after a change.
     pub fn vm_readings(&self, vm: VmId) -> Option<crate::VmReadings> {
         let config = self.config(vm)?;
-        self.watched
-            .get(&vm)
-            .unwrap_or(&VmTracker::default())
-            .readings(config)
+        self.watched.get(&vm).unwrap_or(&VmTracker::default()).readings(config)
     }
 
     /// Drops the readings of a VM that was changed.
@@ -240,11 +237,7 @@ impl Observer {
     pub fn local_guests(&self) -> impl Iterator<Item = LocalGuest> {
         let here = self.listed.iter().filter(|(_, it)| it.owner == self.node);
         here.filter(|(_, it)| it.last_config().is_none_or(|config| !config.template))
-            .map(|(id, it)| LocalGuest {
-                id: *id,
-                kind: it.kind,
-                config: it.config.clone(),
-            })
+            .map(|(id, it)| LocalGuest { id: *id, kind: it.kind, config: it.config.clone() })
     }
 
     /// The running guests of this node that `decide` does not see.
@@ -288,11 +281,8 @@ impl Observer {
         let selected_guests = self.selected_guests(settings);
         let own = self.own_configs(&selected_guests);
         // 2. The kernel, and the QEMU monitors that are due.
-        let depth = if self.host.has_memory_moved(&self.layout) {
-            Depth::All
-        } else {
-            Depth::Usual
-        };
+        let depth =
+            if self.host.has_memory_moved(&self.layout) { Depth::All } else { Depth::Usual };
         let numbers = self.read_vms(&own, depth).await;
         let unselected = self.unselected(&own, depth).await;
         // 3. The views of the node and its guests.
@@ -367,11 +357,7 @@ impl Observer {
         self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
         self.undelivered.retain(|vm| own.contains_key(vm));
         for (vm, config) in own {
-            if self
-                .watched
-                .get_mut(vm)
-                .is_some_and(|watched| watched.follow_config(config))
-            {
+            if self.watched.get_mut(vm).is_some_and(|watched| watched.follow_config(config)) {
                 self.stir(*vm);
             }
         }
@@ -389,8 +375,7 @@ impl Observer {
         (unselected, demand): (Unselected, MemoryDemand),
     ) -> HostView {
         let unselected = Reading::known(unselected, point.now, Source::ConfigFile);
-        self.host
-            .read_host(&self.layout, point.at, point.now, unselected, demand)
+        self.host.read_host(&self.layout, point.at, point.now, unselected, demand)
     }
 
     /// The view of a VM of this node from its `numbers`. An error is the reason why its files are not readable.
@@ -413,10 +398,9 @@ impl Observer {
     fn view_without_process(&self, vm: VmId, listed: &GuestEntry) -> VmView {
         match &listed.config {
             Ok(_) => unknown_power(vm, listed, format!("runs on node {}", listed.owner)),
-            Err(why) => VmView {
-                unreadable: Some(why.clone()),
-                ..unknown_power(vm, listed, why.clone())
-            },
+            Err(why) => {
+                VmView { unreadable: Some(why.clone()), ..unknown_power(vm, listed, why.clone()) }
+            }
         }
     }
 

@@ -95,9 +95,8 @@ impl OtherGuest {
             };
             self.found = self.found.or_else(find);
             reading.is_resumed = self.found.is_some_and(|(.., is_resumed)| is_resumed);
-            let uptime = (self.found).map_or(Duration::MAX, |(then, uptime, _)| {
-                uptime + at.saturating_sub(then)
-            });
+            let uptime = (self.found)
+                .map_or(Duration::MAX, |(then, uptime, _)| uptime + at.saturating_sub(then));
             let phase = RunPhase::of(config.lock.as_deref(), uptime, || {
                 self.has_executed = self.has_executed || has_executed(layout, vm);
                 self.has_executed
@@ -152,10 +151,7 @@ pub(super) fn sum(
     target: Percent,
 ) -> (Unselected, MemoryDemand) {
     let (mut all, mut demand) = (Unselected::default(), MemoryDemand::default());
-    let mut sum = AutoBallooned {
-        target,
-        ..AutoBallooned::default()
-    };
+    let mut sum = AutoBallooned { target, ..AutoBallooned::default() };
     for (vm, guest) in guests {
         all.cores = all.cores + guest.resources.cores;
         all.untouched = all.untouched + guest.resources.untouched;
@@ -191,8 +187,7 @@ pub(super) fn starts(
     node: &NodeName,
 ) -> BTreeMap<VmId, NextStart> {
     let here = listed.iter().filter(|(_, guest)| guest.owner == *node);
-    here.filter_map(|(vm, guest)| Some((*vm, guest.last_config()?.next_start()?)))
-        .collect()
+    here.filter_map(|(vm, guest)| Some((*vm, guest.last_config()?.next_start()?))).collect()
 }
 
 /// Whether QEMU confirms that the guest has executed. Blocks. The query has its own thread, since the caller's can belong to
@@ -200,10 +195,7 @@ pub(super) fn starts(
 fn has_executed(layout: &Layout, vm: VmId) -> bool {
     let socket = layout.qmp_socket(vm);
     let query = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .ok()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let status = runtime.block_on(qmp::query_status(&socket));
         if status.is_err() {
             runtime.block_on(qmp::collect_late_answers());
@@ -211,41 +203,30 @@ fn has_executed(layout: &Layout, vm: VmId) -> bool {
         status.ok()
     };
     let thread = std::thread::Builder::new().spawn(query).ok();
-    thread
-        .and_then(|it| it.join().ok()?)
-        .is_some_and(|status| status.has_executed())
+    thread.and_then(|it| it.join().ok()?).is_some_and(|status| status.has_executed())
 }
 
 /// The memory that the configuration gives to a VM; `None` for a container.
 fn configured_size(listed: &GuestEntry) -> Option<Mib> {
     let config = listed.last_config()?;
-    (listed.kind == GuestKind::Qemu).then(|| {
-        if config.is_pinned() {
-            config.memory
-        } else {
-            config.memory_given()
-        }
-    })
+    (listed.kind == GuestKind::Qemu)
+        .then(|| if config.is_pinned() { config.memory } else { config.memory_given() })
 }
 
 /// Whether a guest with these `resources` runs. Those of a container do not tell it.
 fn runs(layout: &Layout, vm: VmId, kind: GuestKind, resources: Unselected) -> bool {
     match kind {
         GuestKind::Qemu => resources.cores > Cores::ZERO,
-        GuestKind::Lxc => matches!(
-            ContainerCgroup::new(layout, vm).run_state(),
-            Ok(ContainerRunState::Runs)
-        ),
+        GuestKind::Lxc => {
+            matches!(ContainerCgroup::new(layout, vm).run_state(), Ok(ContainerRunState::Runs))
+        }
     }
 }
 
 /// The most that a guest can use according to its configuration. This counts if its process does not answer.
 fn configured_maximum(listed: &GuestEntry) -> Unselected {
     let config = listed.last_config().cloned().unwrap_or_default();
-    Unselected {
-        cores: config.cores_given(),
-        untouched: config.memory_given(),
-    }
+    Unselected { cores: config.cores_given(), untouched: config.memory_given() }
 }
 
 /// The resources of one guest; zero if it does not run. A guest with an unreadable pid file counts as running.
@@ -264,11 +245,7 @@ fn resources_of(
             untouched: growth_capacity(&ContainerCgroup::new(layout, vm), memory),
         };
     }
-    let config = listed
-        .config
-        .as_ref()
-        .ok()
-        .filter(|config| config.size_problem.is_none());
+    let config = listed.config.as_ref().ok().filter(|config| config.size_problem.is_none());
     let configured = |config: &VmConfig, used| Unselected {
         cores: config.cores_given(),
         untouched: unoccupied_memory(used, config, config.is_pinned(), config.memory_given()),
@@ -283,22 +260,17 @@ fn resources_of(
         Err(_) => None,
     };
     match config {
-        Some(config) => configured(
-            config,
-            running.insert(Cgroup::new(layout, vm)).memory().ok(),
-        ),
+        Some(config) => configured(config, running.insert(Cgroup::new(layout, vm)).memory().ok()),
         None => by_process(layout, vm, process.as_ref(), listed.last_config()),
     }
 }
 
 /// The memory that a container may allocate before the agent can react; all of its `memory` if this cannot be read.
 pub(super) fn growth_capacity(group: &ContainerCgroup, memory: Mib) -> Mib {
-    group
-        .growth_capacity()
-        .unwrap_or_else(|_| match group.run_state() {
-            Ok(ContainerRunState::Stopped) => Mib::ZERO,
-            _ => memory,
-        })
+    group.growth_capacity().unwrap_or_else(|_| match group.run_state() {
+        Ok(ContainerRunState::Stopped) => Mib::ZERO,
+        _ => memory,
+    })
 }
 
 /// The resources of a VM with an unreadable configuration.
@@ -309,9 +281,7 @@ fn by_process(
     last: Option<&VmConfig>,
 ) -> Unselected {
     let threads = process.and_then(|process| process.vcpu_threads().ok());
-    let vcpus = threads
-        .map(|threads| threads.len() as u32)
-        .filter(|n| *n > 0);
+    let vcpus = threads.map(|threads| threads.len() as u32).filter(|n| *n > 0);
     let vcpus = vcpus.or(last.map(VmConfig::plugged_vcpus)).unwrap_or(0);
     let limit = Cgroup::new(layout, vm).cpu_limit().ok().flatten();
     let cores = Cores::whole(vcpus);
@@ -398,10 +368,7 @@ mod tests {
             let pid_file = self.layout.pid_file(self.vm);
             let words = format!("/usr/bin/kvm -pidfile {} {arguments}", pid_file.display());
             let stat = |name: &str| {
-                format!(
-                    "7 ({name}) S 1 7 7 0 -1 0 0 0 0 0 9 1 0 0 20 0 3 0 500 {} 0\n",
-                    9216 * MIB
-                )
+                format!("7 ({name}) S 1 7 7 0 -1 0 0 0 0 0 9 1 0 0 20 0 3 0 500 {} 0\n", 9216 * MIB)
             };
             for thread in ["8", "9"] {
                 let task = process.join("task").join(thread);
@@ -447,22 +414,14 @@ mod tests {
             "it may have touched nothing"
         );
         fs::remove_file(testbed.layout.pid_file(testbed.vm)).unwrap();
-        assert_eq!(
-            testbed.resources(Ok("memory: 8192\n"), None).1,
-            0,
-            "it does not run"
-        );
+        assert_eq!(testbed.resources(Ok("memory: 8192\n"), None).1, 0, "it does not run");
     }
 
     #[test]
     fn a_container_whose_memory_cannot_be_read_counts_with_all_of_it() {
         let testbed = Testbed::new();
         let group = ContainerCgroup::new(&testbed.layout, testbed.vm);
-        assert_eq!(
-            growth_capacity(&group, Mib(4096)),
-            Mib::ZERO,
-            "it does not run"
-        );
+        assert_eq!(growth_capacity(&group, Mib(4096)), Mib::ZERO, "it does not run");
         let folder = testbed.layout.container_group(testbed.vm);
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
@@ -482,10 +441,7 @@ mod tests {
             assert_eq!(testbed.resources(Ok(config), None), (2.0, 6144), "{config}");
         }
         testbed.started_with("-m 8192 -device vfio-pci,host=01:00.0");
-        assert_eq!(
-            testbed.resources(Ok("hostpci0 01:00.0\nmemory: 8192\n"), None),
-            (2.0, 0)
-        );
+        assert_eq!(testbed.resources(Ok("hostpci0 01:00.0\nmemory: 8192\n"), None), (2.0, 0));
     }
 
     #[test]
@@ -498,11 +454,7 @@ mod tests {
             (2.0, 9216 - 2048),
             "DIMMs may have been plugged"
         );
-        fs::write(
-            testbed.layout.scope(testbed.vm).join("cpu.max"),
-            "50000 100000\n",
-        )
-        .unwrap();
+        fs::write(testbed.layout.scope(testbed.vm).join("cpu.max"), "50000 100000\n").unwrap();
         assert_eq!(testbed.resources(Err("EIO"), None).0, 0.5);
         // The pid file cannot be read, so the last known configuration counts.
         fs::write(testbed.layout.pid_file(testbed.vm), "nonsense").unwrap();

@@ -139,10 +139,7 @@ impl Reader {
         depth: Depth,
     ) -> Numbers {
         if depth == Depth::All {
-            *self = Self {
-                polling: std::mem::take(&mut self.polling),
-                ..Self::default()
-            };
+            *self = Self { polling: std::mem::take(&mut self.polling), ..Self::default() };
         }
         let cgroup = self.cgroup.take();
         let cgroup = cgroup.unwrap_or_else(|| Cgroup::new(layout, vm));
@@ -152,27 +149,15 @@ impl Reader {
             Depth::CpuTime => Ok(None),
             Depth::Usual | Depth::All => self.process(layout, vm, &cgroup, used, at),
         };
-        let counters = self
-            .listing
-            .as_ref()
-            .and_then(|it| it.halt_polling.as_ref());
-        let polled = counters
-            .zip(used)
-            .and_then(|(counters, used)| self.polling.read(counters, used));
+        let counters = self.listing.as_ref().and_then(|it| it.halt_polling.as_ref());
+        let polled =
+            counters.zip(used).and_then(|(counters, used)| self.polling.read(counters, used));
         let of_qemu = self.listing.as_ref().and_then(|it| it.process.cpu_time());
         let worked =
             of_qemu.map(|time| time.saturating_sub(polled.map_or(Duration::ZERO, |it| it.polled)));
         // The files of a control group that no longer exists are closed.
         self.cgroup = stat.is_ok().then_some(cgroup);
-        Numbers {
-            cpu: CpuTime {
-                at,
-                stat,
-                polled,
-                worked,
-            },
-            process,
-        }
+        Numbers { cpu: CpuTime { at, stat, polled, worked }, process }
     }
 
     /// Adds that the control group has `used` this CPU time until `at`. Returns the time since the last call, and the CPU time in it.
@@ -209,11 +194,7 @@ impl Reader {
                 self.used_unread = used_before + used_lately;
                 return true;
             }
-            known
-                .vcpus
-                .read()
-                .map(|threads| known.threads = threads)
-                .is_some()
+            known.vcpus.read().map(|threads| known.threads = threads).is_some()
         });
         let listing = match known {
             Some(listing) if is_same => listing,

@@ -13,10 +13,7 @@ pub(super) struct RecentCounters<T> {
 impl<T: Copy> RecentCounters<T> {
     /// Keeps the counters of at least the last `span`.
     pub(super) fn spanning(span: Duration) -> Self {
-        Self {
-            span,
-            readings: VecDeque::new(),
-        }
+        Self { span, readings: VecDeque::new() }
     }
 
     /// Adds counters that were read at `at`, by a monotonic clock, and removes those that are too old.

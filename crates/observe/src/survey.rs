@@ -118,11 +118,7 @@ impl GuestReading {
     pub fn of_view(guest: LocalGuest, view: &VmView) -> Self {
         let configured = Self::unmeasured(guest, view.power.clone());
         // Without a balloon, the size comes from the file, as that of an unmanaged guest.
-        let reported = view
-            .memory
-            .allocated()
-            .get()
-            .filter(|_| view.memory.balloon.device);
+        let reported = view.memory.allocated().get().filter(|_| view.memory.balloon.device);
         Self {
             cores: configured.cores.or(view.cpu.vcpus.get().map(Cores::whole)),
             cpu_need: view.cpu.usage.value().map(CpuUsage::work),
@@ -193,8 +189,7 @@ impl Survey {
                 return readings;
             };
             if let Ok((reading, counters)) = ended {
-                self.0
-                    .extend(counters.map(|counters| (reading.guest.id, counters)));
+                self.0.extend(counters.map(|counters| (reading.guest.id, counters)));
                 readings.push(reading);
             }
         }
@@ -207,14 +202,9 @@ async fn read_guest(
     before: Option<Counters>,
 ) -> (GuestReading, Option<Counters>) {
     let (place, subject) = (layout.clone(), guest.clone());
-    let read = pools::SURVEY
-        .run_for(guest.id, move || read_kernel(&place, subject))
-        .await;
-    let late = |why| {
-        Power::Unknown(format!(
-            "the guest's files under /proc and /sys/fs/cgroup: {why}"
-        ))
-    };
+    let read = pools::SURVEY.run_for(guest.id, move || read_kernel(&place, subject)).await;
+    let late =
+        |why| Power::Unknown(format!("the guest's files under /proc and /sys/fs/cgroup: {why}"));
     let (mut reading, mut counters) = match read.map_err(late).flatten() {
         Ok(read) => read,
         Err(power) => return (GuestReading::unmeasured(guest, power), None),
@@ -224,14 +214,9 @@ async fn read_guest(
         polled_before = before.polled;
         reading.span = counters.at.duration_since(before.at);
         // The counter of a container that was started again begins at zero.
-        let used = counters
-            .cpu_time
-            .and_then(|now| now.checked_sub(before.cpu_time?));
+        let used = counters.cpu_time.and_then(|now| now.checked_sub(before.cpu_time?));
         // A backup or a migration runs in QEMU, and is no need of the guest.
-        let is_locked = guest
-            .config
-            .as_ref()
-            .is_ok_and(|config| config.lock.is_some());
+        let is_locked = guest.config.as_ref().is_ok_and(|config| config.lock.is_some());
         let used = used.filter(|_| !is_locked || guest.kind == GuestKind::Lxc);
         reading.cpu_need = used.map(|used| Cores::from_f64(used.div_duration_f64(reading.span)));
         (counters.statistics, counters.cache_misses) = (before.statistics, before.cache_misses);
@@ -239,10 +224,8 @@ async fn read_guest(
             counters.gauge = before.gauge;
             let pressure_events =
                 ContainerPressure::between(&then, &now, reading.span, &mut counters.gauge);
-            (reading.pressure, reading.out_of_memory) = (
-                pressure_events.under_pressure,
-                pressure_events.out_of_memory,
-            );
+            (reading.pressure, reading.out_of_memory) =
+                (pressure_events.under_pressure, pressure_events.out_of_memory);
         }
     }
     if guest.kind == GuestKind::Qemu {
@@ -259,10 +242,7 @@ async fn read_guest(
 
 /// Reads the process and the control group. Blocks. The error is the state of a guest that is not seen running.
 fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Counters), Power> {
-    let (id, config) = (
-        guest.id,
-        Arc::clone(guest.valid_config().map_err(Power::Unknown)?),
-    );
+    let (id, config) = (guest.id, Arc::clone(guest.valid_config().map_err(Power::Unknown)?));
     let mut reading = GuestReading::unmeasured(guest, Power::Running);
     let mut container = None;
     let (group, process) = match reading.guest.kind {
@@ -281,9 +261,7 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
                 return Err(power);
             }
             let memory = group.memory().map_err(|e| e.to_string());
-            reading.cores = reading
-                .cores
-                .or_else(|| group.cpus().ok().map(Cores::whole));
+            reading.cores = reading.cores.or_else(|| group.cpus().ok().map(Cores::whole));
             reading.occupied = memory.as_ref().ok().map(|memory| memory.occupied());
             container = memory.as_ref().ok().copied();
             reading.most_used = group.memory_peak();
@@ -338,11 +316,7 @@ async fn read_monitor(
     if let Some(status) = answers.status.ok().filter(|status| !status.running) {
         let why = format!("the VM has the state {}", status.word);
         reading.cpu_need = None;
-        reading.power = if is_stopped {
-            Power::Stopped
-        } else {
-            Power::Suspended(status.word)
-        };
+        reading.power = if is_stopped { Power::Stopped } else { Power::Suspended(status.word) };
         return Err(why);
     }
     let both = allocated?.zip(answers.guest_stats?);

@@ -90,19 +90,10 @@ mod tests {
         let config = |id: u32| layout.vm_config(&node, VmId::try_from(id).unwrap());
         fs::create_dir_all(config(300).parent().unwrap()).unwrap();
         let files = [
-            (
-                layout.vmlist(),
-                format!(r#"{{"version":1,"ids":{{{}}}}}"#, ids.join(",")),
-            ),
-            (
-                layout.members(),
-                r#"{"nodename":"pve1","nodelist":{"pve2":{}}}"#.to_owned(),
-            ),
+            (layout.vmlist(), format!(r#"{{"version":1,"ids":{{{}}}}}"#, ids.join(","))),
+            (layout.members(), r#"{"nodename":"pve1","nodelist":{"pve2":{}}}"#.to_owned()),
             (config(300), "cores: 2  # two\nmemory: 512\n".to_owned()),
-            (
-                config(301),
-                "cores: 2\nagent: what\nmemory: 512\n".to_owned(),
-            ),
+            (config(301), "cores: 2\nagent: what\nmemory: 512\n".to_owned()),
             (config(302), "memory: lots\n".to_owned()),
             (layout.proc().join("cpuinfo"), "processor : 0\n".to_owned()),
         ];

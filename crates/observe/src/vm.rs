@@ -200,11 +200,7 @@ impl VmTracker {
                 memory: last.and_then(|answers| answers.memory.as_ref().ok().copied()),
                 polling,
                 last_fetch: self.last_fetch,
-                at_rest: if knows_sizes {
-                    last.and_then(Answers::at_rest)
-                } else {
-                    None
-                },
+                at_rest: if knows_sizes { last.and_then(Answers::at_rest) } else { None },
             },
         }
     }
@@ -269,9 +265,7 @@ impl VmTracker {
         } else if self.boots {
             GuestState::Boots
         } else if self.is_tight() && !self.is_visited {
-            GuestState::Tight {
-                has_new_statistics: self.has_new_statistics,
-            }
+            GuestState::Tight { has_new_statistics: self.has_new_statistics }
         } else if self.is_paused() {
             GuestState::Paused
         } else {
@@ -281,14 +275,7 @@ impl VmTracker {
 
     /// Whether the guest has so little memory that a program could use it up between two ticks.
     pub(super) fn is_tight(&self) -> bool {
-        let Some((
-            _,
-            Ok(Answers {
-                guest_stats: Ok(Some(stats)),
-                ..
-            }),
-        )) = &self.answers
-        else {
+        let Some((_, Ok(Answers { guest_stats: Ok(Some(stats)), .. }))) = &self.answers else {
             return false;
         };
         stats.available.is_some_and(has_little_memory)
@@ -298,18 +285,10 @@ impl VmTracker {
     pub(super) fn memory_need(&self, point: TimePoint) -> Option<MemoryNeed> {
         let answers = self.answers.as_ref()?.1.as_ref().ok()?;
         let stats = answers.guest_stats.as_ref().ok()?.as_ref()?;
-        let given = (
-            answers.allocated().ok()??,
-            answers.memory.as_ref().ok().copied(),
-        );
-        guest::need(
-            given,
-            stats,
-            point.own - self.renewed_by,
-            &mut self.tracker.clone(),
-        )
-        .value()
-        .cloned()
+        let given = (answers.allocated().ok()??, answers.memory.as_ref().ok().copied());
+        guest::need(given, stats, point.own - self.renewed_by, &mut self.tracker.clone())
+            .value()
+            .cloned()
     }
 
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
@@ -319,14 +298,11 @@ impl VmTracker {
             if let Some(polled) = &answers.halt_polling {
                 self.work.answered(polled);
             }
-            self.cache_misses
-                .record(point.own, &answers, self.tracker.system());
+            self.cache_misses.record(point.own, &answers, self.tracker.system());
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
                 Some(mut stats) => {
-                    self.last_fetch = fetch_began.map(|began| LastFetch {
-                        began,
-                        digest: stats.digest,
-                    });
+                    self.last_fetch =
+                        fetch_began.map(|began| LastFetch { began, digest: stats.digest });
                     stats.last_update = match stats.last_update {
                         Some(stamp) => Some(self.own_time_of(stamp, point)?),
                         None => None,
@@ -415,12 +391,7 @@ impl VmTracker {
         time: &CpuTime,
         process: Option<&ProcessNumbers>,
     ) -> VmView {
-        let Subject {
-            vm,
-            owner,
-            config,
-            most,
-        } = subject;
+        let Subject { vm, owner, config, most } = subject;
         let Some(process) = process else {
             *self = Self::default();
             return unmeasured_view(vm, owner, config, Power::Stopped);
@@ -436,10 +407,7 @@ impl VmTracker {
                 ..Self::default()
             };
         }
-        if self
-            .answers()
-            .is_ok_and(|(_, answers)| is_only_backup(config, answers))
-        {
+        if self.answers().is_ok_and(|(_, answers)| is_only_backup(config, answers)) {
             return unmeasured_view(vm, owner, config, Power::Stopped);
         }
         let mut view = unmeasured_view(vm, owner, config, self.power());
@@ -482,12 +450,7 @@ impl VmTracker {
     /// Notes whether the guest boots, and removes the CPU readings that show only that QEMU or the guest is still starting.
     fn allow_for_start(&mut self, view: &mut VmView) {
         let uptime = view.uptime.get().unwrap_or_default();
-        if view
-            .memory
-            .need
-            .value()
-            .is_some_and(|need| !need.includes_cache)
-        {
+        if view.memory.need.value().is_some_and(|need| !need.includes_cache) {
             self.measured = uptime;
         }
         self.may_be_booting = uptime < self.measured + VmView::LONGEST_BOOT;
@@ -502,10 +465,7 @@ impl VmTracker {
                 resumed: view.resumed,
                 has_reported,
                 balloon: view.memory.balloon.actual.get(),
-                is_busy: cpu
-                    .usage
-                    .value()
-                    .is_none_or(|usage| usage.work() >= boot::BUSY),
+                is_busy: cpu.usage.value().is_none_or(|usage| usage.work() >= boot::BUSY),
             });
         // The kernel starts its vCPUs before its balloon driver. The threads of a migrated VM are new, too.
         let may_be_unstarted = uptime < VmView::LONGEST_BOOT && has_reported != Some(true);
@@ -529,23 +489,11 @@ impl VmTracker {
     ) -> Capabilities {
         let inputs = CapabilityInputs {
             vcpus: view.cpu.vcpus.get(),
-            wish: TargetSize {
-                cpu,
-                memory,
-                host_cpus: node.host_cpus,
-            },
+            wish: TargetSize { cpu, memory, host_cpus: node.host_cpus },
         };
-        let reports = view
-            .memory
-            .need
-            .value()
-            .is_some_and(|it| !it.includes_cache);
+        let reports = view.memory.need.value().is_some_and(|it| !it.includes_cache);
         let is_steady = reports || self.stamp_time.is_none();
-        if let Some((_, can)) = self
-            .can
-            .as_ref()
-            .filter(|(last, _)| is_steady && *last == inputs)
-        {
+        if let Some((_, can)) = self.can.as_ref().filter(|(last, _)| is_steady && *last == inputs) {
             return can.clone();
         }
         let answers = self.answers().map(|(_, answers)| answers);

@@ -51,11 +51,7 @@ struct Round<K, W, R> {
 
 impl<K, W, R> Default for Workers<K, W, R> {
     fn default() -> Self {
-        Self {
-            idle: BTreeMap::new(),
-            busy: BTreeSet::new(),
-            late: Vec::new(),
-        }
+        Self { idle: BTreeMap::new(), busy: BTreeSet::new(), late: Vec::new() }
     }
 }
 
@@ -84,9 +80,7 @@ where
         work: impl Fn(K, &mut W, I) -> R + Send + Sync + 'static,
     ) -> Results<K, R> {
         let late = self.take_back_late();
-        let free = items
-            .into_iter()
-            .filter(|(key, _)| !self.busy.contains(key));
+        let free = items.into_iter().filter(|(key, _)| !self.busy.contains(key));
         let queue: VecDeque<(K, W, I)> = free
             .map(|(key, item)| (key, self.idle.remove(&key).unwrap_or_default(), item))
             .collect();

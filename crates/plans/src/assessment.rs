@@ -69,12 +69,7 @@ impl Assessment {
         inputs: &Inputs<'_, impl SharedFiles>,
         order: PrepareOrder,
     ) -> Result<Self, Refusal> {
-        let Inputs {
-            files,
-            guest,
-            settings,
-            ..
-        } = *inputs;
+        let Inputs { files, guest, settings, .. } = *inputs;
         let mut limits = guest.limits(files)?;
         limits.admin.update(order.limits);
         let preparation = guest.preparation(files)?;
@@ -85,10 +80,9 @@ impl Assessment {
         }
         let next = match guest.config.kind() {
             GuestKind::Lxc => guest.configured,
-            GuestKind::Qemu => guest
-                .config
-                .next_as_configured(&guest.configured)
-                .configured_options(),
+            GuestKind::Qemu => {
+                guest.config.next_as_configured(&guest.configured).configured_options()
+            }
         };
         let adviser = Adviser {
             inputs,
@@ -97,20 +91,10 @@ impl Assessment {
             is_root: order.is_root,
             base,
             deflates: order.deflate_on_oom || guest.config.next().deflate_on_oom == Some(true),
-            next: ConfiguredOptions {
-                before_prepare: base.before_prepare,
-                ..next
-            },
+            next: ConfiguredOptions { before_prepare: base.before_prepare, ..next },
         };
         let advised = adviser.advise(&limits, order.only_needed, &Resource::ALL)?;
-        let blocked = |why: &str| {
-            (
-                Resource::Memory,
-                Hindrance::Blocked {
-                    why: why.to_owned(),
-                },
-            )
-        };
+        let blocked = |why: &str| (Resource::Memory, Hindrance::Blocked { why: why.to_owned() });
         let mut hindrances = Vec::from_iter(advised.driver_obstacle.map(blocked));
         let automatic = adviser.automatic(limits.clone(), &mut hindrances)?;
 
@@ -137,20 +121,13 @@ impl Assessment {
         let mut inherited = admins.relative.as_admin_limits();
         // The slots of a clone do not say how many of them it may use.
         if let Some(max) = admins.cpu.max {
-            let range = inherited.cpu.get_or_insert(RequestedLimits {
-                min: None,
-                max: None,
-            });
+            let range = inherited.cpu.get_or_insert(RequestedLimits { min: None, max: None });
             range.max.get_or_insert(Bound::Size(max));
         }
         let for_clones =
             (guest.config.template && inherited != AdminLimits::default()).then(|| ForClones {
                 template: guest.vm,
-                limits: if has_own_limits {
-                    inherited
-                } else {
-                    AdminLimits::default()
-                },
+                limits: if has_own_limits { inherited } else { AdminLimits::default() },
             });
         let facts = reach::Guest {
             found: &advised.found,
@@ -238,21 +215,12 @@ impl<F: SharedFiles> Adviser<'_, F> {
         resources: &[Resource],
     ) -> Result<Advised, Refusal> {
         let guest = self.inputs.guest;
-        let own = self
-            .settings
-            .with_limits(limits)
-            .for_guest(&self.base)
-            .into_owned();
+        let own = self.settings.with_limits(limits).for_guest(&self.base).into_owned();
         let config = guest.config.clone();
         let places = self.inputs.places()?;
         if config.kind() == GuestKind::Lxc {
             let found = Inspection::of_container(guest.vm, config, places);
-            return Ok(Advised {
-                own,
-                found,
-                ranges: Ranges::new(),
-                driver_obstacle: None,
-            });
+            return Ok(Advised { own, found, ranges: Ranges::new(), driver_obstacle: None });
         }
         let is_left_out = |resource| {
             !resources.contains(&resource) || only_needed && self.is_spare(&own, resource)
@@ -267,15 +235,11 @@ impl<F: SharedFiles> Adviser<'_, F> {
         let readings = self.inputs.vm()?;
         let maximum = Limits::widest(&wanted, &self.next).memory_max;
         let (mut places, mut driver_obstacle) = (places.clone(), None);
-        let configured = ConfiguredOptions {
-            before_prepare: self.base.before_prepare,
-            ..guest.configured
-        };
+        let configured =
+            ConfiguredOptions { before_prepare: self.base.before_prepare, ..guest.configured };
         places.virtio_mem.may_change_args = self.is_root;
         let has_dimms = config.next().hotplug.contains(&Hotplug::Memory);
-        let next = readings
-            .with_known_system(&config)
-            .next_as_configured(&configured);
+        let next = readings.with_known_system(&config).next_as_configured(&configured);
         let plugs = Methods::wanted_by(&wanted, &configured).choose_virtio_mem(&next);
         let needs_ceiling = wanted.uses(Method::Balloon, &self.next)
             && !plugs
@@ -290,17 +254,10 @@ impl<F: SharedFiles> Adviser<'_, F> {
         }
         let mut found = readings.inspection(guest.vm, config, &wanted, &configured, &places);
         if let Some(why) = driver_obstacle {
-            found
-                .advice
-                .refuse(Resource::Memory, "more memory", why.to_owned());
+            found.advice.refuse(Resource::Memory, "more memory", why.to_owned());
         }
         let ranges = automatic::ranges(&wanted, &self.next, &found.advice, plugs);
-        Ok(Advised {
-            own,
-            found,
-            ranges,
-            driver_obstacle,
-        })
+        Ok(Advised { own, found, ranges, driver_obstacle })
     }
 
     /// Whether the VM cannot scale `resource` yet, and no limit asks for that.
@@ -324,18 +281,10 @@ impl<F: SharedFiles> Adviser<'_, F> {
         mut limits: UserLimits,
         hindrances: &mut Vec<(Resource, Hindrance)>,
     ) -> Result<Option<Automatic>, Refusal> {
-        let Inputs {
-            guest, settings, ..
-        } = *self.inputs;
-        let is_managed = matches!(
-            settings.selection(&self.inputs.candidate()?),
-            Selection::Managed(_)
-        );
-        let mode = self
-            .settings
-            .scheduled_at(guest.at, &settings.zone)
-            .settings
-            .mode;
+        let Inputs { guest, settings, .. } = *self.inputs;
+        let is_managed =
+            matches!(settings.selection(&self.inputs.candidate()?), Selection::Managed(_));
+        let mode = self.settings.scheduled_at(guest.at, &settings.zone).settings.mode;
         if guest.config.kind() == GuestKind::Lxc {
             return Ok(None);
         }
@@ -434,17 +383,11 @@ impl<F: SharedFiles> Adviser<'_, F> {
         if !guest.config.is_windows() {
             return Ok(None);
         }
-        let offline = self
-            .inputs
-            .vm()?
-            .offline
-            .filter(|offline| *offline > Mib::ZERO);
+        let offline = self.inputs.vm()?.offline.filter(|offline| *offline > Mib::ZERO);
         let has = offline.map(|offline| guest.config.memory.saturating_sub(offline));
-        Ok(has
-            .filter(|has| *has < guest.configured.memory)
-            .and_then(|has| {
-                let change = Box::new(self.preparation.undo_dimms()?);
-                Some(Automatic::UndoDimms(change, DimmsUndone { has }))
-            }))
+        Ok(has.filter(|has| *has < guest.configured.memory).and_then(|has| {
+            let change = Box::new(self.preparation.undo_dimms()?);
+            Some(Automatic::UndoDimms(change, DimmsUndone { has }))
+        }))
     }
 }

@@ -60,9 +60,7 @@ pub(super) fn due(wanted: &Ranges, recorded: &Ranges, own: &VmSettings) -> Vec<R
         has_same_limits(wanted, done, own) && (wanted.was_blocked || !done.was_blocked)
     };
     let open = wanted.iter().filter(|(resource, wanted)| {
-        !recorded
-            .get(resource)
-            .is_some_and(|done| is_done(wanted, done))
+        !recorded.get(resource).is_some_and(|done| is_done(wanted, done))
     });
     open.map(|(resource, _)| *resource).collect()
 }
@@ -72,11 +70,7 @@ pub(super) fn repeat(done: &PreparedRange, now: Moment) -> Option<Vec<Moment>> {
     if done.repeated.len() >= MOST_REPEATS {
         return None;
     }
-    let recent = done
-        .repeated
-        .iter()
-        .copied()
-        .filter(|at| now.since(*at) < REPEATS_WITHIN);
+    let recent = done.repeated.iter().copied().filter(|at| now.since(*at) < REPEATS_WITHIN);
     Some(recent.chain([now]).collect())
 }
 

@@ -19,9 +19,10 @@ pub(crate) fn limit<F>(
     deflates: bool,
 ) -> Result<Option<Mib>, Refusal> {
     let size = next.most_memory();
-    let left = inputs.memory()?.as_ref().map_or(Mib::ZERO, |account| {
-        account.left_for(inputs.guest.vm, deflates)
-    });
+    let left = inputs
+        .memory()?
+        .as_ref()
+        .map_or(Mib::ZERO, |account| account.left_for(inputs.guest.vm, deflates));
     let highest = last_boot(inputs)?.highest_ceiling(Mib(left.0 / STEP * STEP).max(size), deflates);
     Ok((highest < wanted).then_some(highest))
 }
@@ -32,12 +33,7 @@ pub(crate) fn is_too_high<F>(
     next: &ConfiguredOptions,
 ) -> Result<bool, Refusal> {
     let size = next.most_memory();
-    if inputs
-        .guest
-        .config
-        .next_start()
-        .is_none_or(|start| start.ceiling <= Some(size))
-    {
+    if inputs.guest.config.next_start().is_none_or(|start| start.ceiling <= Some(size)) {
         return Ok(false);
     }
     let deflates = inputs.guest.config.next().deflate_on_oom == Some(true);
@@ -50,9 +46,7 @@ pub(crate) fn is_too_high<F>(
 /// What the agent has seen of the last boot of the VM.
 fn last_boot<F>(inputs: &Inputs<'_, F>) -> Result<LastBoot, Refusal> {
     let account = inputs.memory()?.as_ref();
-    Ok(account
-        .map(|account| account.last_boot(inputs.guest.vm))
-        .unwrap_or_default())
+    Ok(account.map(|account| account.last_boot(inputs.guest.vm)).unwrap_or_default())
 }
 
 /// The reason why the balloon cannot be relied on to hold the VM below a ceiling, if there is one.

@@ -80,8 +80,7 @@ impl HeldMemory {
         }
         let running = self.running.insert(running.collect());
         let any_started = before.is_some_and(|before| !running.is_subset(&before));
-        self.starts
-            .retain(|vm, _| !vm.map_or(any_started, |vm| running.contains(&vm)));
+        self.starts.retain(|vm, _| !vm.map_or(any_started, |vm| running.contains(&vm)));
         let request = |(&vm, &(memory, _))| MakeRoomRequest { memory, vm };
         self.starts.iter().map(request).collect()
     }

@@ -63,11 +63,7 @@ impl<F> Inputs<'_, F> {
         if self.guest.config.kind() != GuestKind::Lxc {
             return Ok(None);
         }
-        let readings = self
-            .readings
-            .container
-            .as_ref()
-            .ok_or(Refusal::Needs(Needed::Container))?;
+        let readings = self.readings.container.as_ref().ok_or(Refusal::Needs(Needed::Container))?;
         Ok(readings.as_ref().ok().and_then(|it| it.need.clone().ok()?))
     }
 
@@ -122,11 +118,7 @@ impl<F: SharedFiles> Inputs<'_, F> {
         };
         let own = self.guest.with_limits(self.files, &own)?;
         let has_maximum = own.maximum(Resource::Cpu, &self.guest.configured).is_some();
-        Ok(if has_maximum {
-            OldCores::Convert
-        } else {
-            OldCores::Keep
-        })
+        Ok(if has_maximum { OldCores::Convert } else { OldCores::Keep })
     }
 }
 

@@ -65,17 +65,11 @@ pub struct Plan {
 
 impl Plan {
     fn of(steps: impl IntoIterator<Item = Step>) -> Self {
-        Self {
-            steps: steps.into_iter().collect(),
-            ..Self::default()
-        }
+        Self { steps: steps.into_iter().collect(), ..Self::default() }
     }
 
     fn last(steps: impl IntoIterator<Item = Step>) -> Self {
-        Self {
-            is_last: true,
-            ..Self::of(steps)
-        }
+        Self { is_last: true, ..Self::of(steps) }
     }
 }
 

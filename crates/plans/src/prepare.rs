@@ -97,11 +97,7 @@ impl GuestCommand for Prepare {
                 let is_first = self.phase == Phase::Repair;
                 let in_notes = inputs.settings.record_in_notes;
                 let plan = writing::repair(inputs, self.doubts_dimms || !is_first, in_notes)?;
-                self.phase = if is_first {
-                    Phase::Change
-                } else {
-                    Phase::ReadBack
-                };
+                self.phase = if is_first { Phase::Change } else { Phase::ReadBack };
                 let is_last = self.due == Some(Due::Repair);
                 Ok(Plan { is_last, ..plan })
             }
@@ -112,9 +108,8 @@ impl GuestCommand for Prepare {
                 prepared.done = prepared.has_changes();
                 prepared.reach.needs_prepare = false;
                 prepared.reach.ranges = ranges;
-                let (found, _) = guest
-                    .preparation(inputs.files)?
-                    .next_start(inputs.circumstances());
+                let (found, _) =
+                    guest.preparation(inputs.files)?.next_start(inputs.circumstances());
                 prepared.warnings = found.sentences(guest.vm);
                 prepared.pending = guest.config.pending_changes(&guest.configured);
                 Ok(Plan::last([]))
@@ -132,10 +127,7 @@ impl Prepare {
             (Some(_), Some(Automatic::UndoDimms(change, undone))) => {
                 let plan = writing::write(inputs, *change)?;
                 self.dimms_undone = Some(undone);
-                return Ok(Plan {
-                    is_last: true,
-                    ..plan
-                });
+                return Ok(Plan { is_last: true, ..plan });
             }
             (Some(Due::Preparation), Some(Automatic::Prepare(advised))) => {
                 assessment.advised = *advised
@@ -162,21 +154,13 @@ impl Prepare {
             Plan::default()
         };
         self.prepared = prepared;
-        self.phase = if adds_dimms {
-            Phase::RepairForDimms
-        } else {
-            Phase::ReadBack
-        };
+        self.phase = if adds_dimms { Phase::RepairForDimms } else { Phase::ReadBack };
         Ok(plan)
     }
 
     /// The command that repairs the next start of `vm`, and makes the change that is [`due`](Assessment::due).
     pub fn automatic(vm: VmId, due: Due, doubts_dimms: bool) -> Self {
-        Self {
-            due: Some(due),
-            doubts_dimms,
-            ..Self::new(PrepareOrder::for_limits(vm), false)
-        }
+        Self { due: Some(due), doubts_dimms, ..Self::new(PrepareOrder::for_limits(vm), false) }
     }
 
     /// The command that carries out `order`, or only shows its settings if it `is_preview`.
@@ -186,11 +170,7 @@ impl Prepare {
             due: None,
             doubts_dimms: false,
             dimms_undone: None,
-            phase: if is_preview {
-                Phase::Show
-            } else {
-                Phase::Repair
-            },
+            phase: if is_preview { Phase::Show } else { Phase::Repair },
             prepared: no_answer(order.vm),
         }
     }
@@ -205,12 +185,7 @@ fn advise(
     let Inputs { files, guest, .. } = *inputs;
     let vm = guest.vm;
     let config = &guest.config;
-    let Assessment {
-        reach,
-        growth,
-        advised,
-        ..
-    } = assessment;
+    let Assessment { reach, growth, advised, .. } = assessment;
     let Advised { own, found, .. } = advised;
     let notes = read_notes(&guest.text).unwrap_or_default();
     if config.kind() == GuestKind::Lxc {
@@ -232,9 +207,7 @@ fn advise(
     let change = preparation.prepare(&advice, deflate_on_oom == DeflateOnOom::Added);
     // A size that the agent has set can stay in the file. Then only the baseline gets the new value.
     let values = change.differences(&guest.lines);
-    advice
-        .lines
-        .retain(|line| values.contains_key(line.setting.target().0));
+    advice.lines.retain(|line| values.contains_key(line.setting.target().0));
     let set = advice.settings();
 
     let mut prepared = Prepared {
@@ -244,10 +217,7 @@ fn advise(
         not_advised: advice.not_advised,
         not_known: advice.not_known,
         costs: advice.costs,
-        warnings: preparation
-            .next_start(inputs.circumstances())
-            .0
-            .sentences(vm),
+        warnings: preparation.next_start(inputs.circumstances()).0.sentences(vm),
         start: advice.start,
         growth,
         notes: cpu_notes(vm, &own, &next),
@@ -276,10 +246,7 @@ pub struct UndoPrepare {
 impl UndoPrepare {
     /// The command that takes back what `prepare` has changed in `vm`, for a caller who `is_root` or not.
     pub fn new(vm: VmId, is_root: bool) -> Self {
-        Self {
-            is_root,
-            prepared: no_answer(vm),
-        }
+        Self { is_root, prepared: no_answer(vm) }
     }
 }
 
@@ -296,11 +263,7 @@ impl GuestCommand for UndoPrepare {
         }
         let undone = self.prepared.undone.clone().unwrap_or_default();
         let (done, memory) = (!undone.restored.is_empty(), guest.config.next().memory);
-        let readings = if done {
-            inputs.vm_or_error()?.as_ref().ok()
-        } else {
-            None
-        };
+        let readings = if done { inputs.vm_or_error()?.as_ref().ok() } else { None };
         let need = readings.and_then(|readings| readings.need(&guest.config).ok());
         let warning = need.filter(|need| *need > memory).map(|need| {
             format!("the guest needs {need} now, and has at most {memory} from its next start on; `qm set {vm} --memory MIB` gives it more")

@@ -63,14 +63,11 @@ impl Guest<'_> {
         let [cpu, memory] = Resource::ALL.map(|resource| self.range(resource).most);
         let least = self.configured.memory;
         GrowthRange {
-            cpu: self.configured.cpu_size().map(|least| Span {
-                least,
-                most: Cores::from_f64(cpu).max(least),
-            }),
-            memory: Some(Span {
-                least,
-                most: Mib::from_f64(memory).max(least),
-            }),
+            cpu: self
+                .configured
+                .cpu_size()
+                .map(|least| Span { least, most: Cores::from_f64(cpu).max(least) }),
+            memory: Some(Span { least, most: Mib::from_f64(memory).max(least) }),
         }
     }
 
@@ -129,13 +126,8 @@ impl Guest<'_> {
             .balloon
             .obstacle()
             .filter(|why| resource == Resource::Memory && why.hides_memory_need());
-        let all: Option<Vec<_>> = self
-            .methods(resource)
-            .map(|(_, can)| can.obstacle())
-            .collect();
-        blind
-            .or_else(|| all?.first().copied())
-            .filter(|_| self.found.running)
+        let all: Option<Vec<_>> = self.methods(resource).map(|(_, can)| can.obstacle()).collect();
+        blind.or_else(|| all?.first().copied()).filter(|_| self.found.running)
     }
 
     /// The size with these `options`. A container without `cores` has all CPUs of its node.
@@ -144,9 +136,7 @@ impl Guest<'_> {
             Some(Capability::Now { most, .. }) => Some(*most),
             _ => None,
         };
-        size_of(options, resource)
-            .or_else(of_node)
-            .map_or(1.0, Amount::value)
+        size_of(options, resource).or_else(of_node).map_or(1.0, Amount::value)
     }
 
     /// The largest size that the methods reach without a power cycle.
@@ -196,16 +186,12 @@ impl Guest<'_> {
             Method::Vcpus | Method::Cores | Method::Limit => always,
         };
         self.obstacle(resource).is_none()
-            && self
-                .methods(resource)
-                .any(|(method, can)| can.shrinks() && is_allowed(method))
+            && self.methods(resource).any(|(method, can)| can.shrinks() && is_allowed(method))
     }
 
     fn range(&self, resource: Resource) -> ScalingRange {
         let size = self.size(&self.next.unprepared(), resource);
-        let [min, mut max] = Limits::widest(self.own, &self.next)
-            .of(resource)
-            .map(Amount::value);
+        let [min, mut max] = Limits::widest(self.own, &self.next).of(resource).map(Amount::value);
         let is_asked = self.own.maximum(resource, &self.next).is_some();
         if !is_asked && size_of(&self.next, resource).is_none() {
             max = size;
@@ -220,11 +206,7 @@ impl Guest<'_> {
             min,
             max,
             is_set: is_asked || self.own.minimum(resource, &self.next).is_some(),
-            least: if self.shrinks(resource) {
-                min
-            } else {
-                size.max(min).min(most)
-            },
+            least: if self.shrinks(resource) { min } else { size.max(min).min(most) },
             most,
             shrinks_always: self.shrinks_always.contains(&resource),
             needs_udev_rule: resource == Resource::Cpu
@@ -289,9 +271,7 @@ impl Guest<'_> {
             return Some(hindrance.clone());
         }
         if let Some(why) = self.unread(resource) {
-            return Some(Hindrance::Unknown {
-                why: why.to_string(),
-            });
+            return Some(Hindrance::Unknown { why: why.to_string() });
         }
         let is_fixed = self.obstacle(resource).is_some() || self.methods(resource).next().is_none();
         // vCPUs have no fractions, and the sockets get equal parts of the memory.
@@ -303,9 +283,7 @@ impl Guest<'_> {
             return (range.max < range.size).then_some(Hindrance::MaxBelowSize);
         }
 
-        let next = top(advice.growth_at_next_start, resource)
-            .unwrap_or(range.most)
-            .min(range.max);
+        let next = top(advice.growth_at_next_start, resource).unwrap_or(range.most).min(range.max);
         let prepared = top(advice.growth, resource).unwrap_or(next).min(range.max);
         if prepared > next.max(range.most) {
             return Some(Hindrance::NotPrepared {
@@ -357,12 +335,7 @@ impl Guest<'_> {
         {
             return Hindrance::NeedsCpuLimit;
         }
-        let refusal = found
-            .advice
-            .obstacles
-            .get(&resource)
-            .filter(|_| wants_more)
-            .cloned();
+        let refusal = found.advice.obstacles.get(&resource).filter(|_| wants_more).cloned();
         if let Some(why) = refusal.or(self.obstacle(resource).map(ToString::to_string)) {
             return Hindrance::Blocked { why };
         }
@@ -383,8 +356,6 @@ impl Guest<'_> {
             }
             _ => "its memory options allow no more; see `vm-autoscale prepare`",
         };
-        Hindrance::Blocked {
-            why: why.to_owned(),
-        }
+        Hindrance::Blocked { why: why.to_owned() }
     }
 }

@@ -126,16 +126,11 @@ impl Release {
         // The notes matter only for a guest without shared data.
         if VmFacts::read(files, vm).is_ok_and(|facts| facts.is_none()) {
             let larger = restore_command_from_notes(vm, &guest.text);
-            self.released
-                .warn(larger.map(ReleaseWarning::LargerInNotes));
+            self.released.warn(larger.map(ReleaseWarning::LargerInNotes));
         }
         let unknown = unknown_line(&guest.text);
-        self.released
-            .warn(unknown.map(|line| ReleaseWarning::UnknownLine(line.to_string())));
-        Ok(Plan {
-            commits,
-            ..Plan::of([Step::FinishInterrupted])
-        })
+        self.released.warn(unknown.map(|line| ReleaseWarning::UnknownLine(line.to_string())));
+        Ok(Plan { commits, ..Plan::of([Step::FinishInterrupted]) })
     }
 
     /// Whether the file of a VM has less than `size`, or its balloon at least a step less.
@@ -152,9 +147,7 @@ impl Release {
             let unknown = format!("it is unknown whether the VM has its configured {size} ({why})");
             return Err(format!("{unknown}; --force does not check that").into());
         }
-        Ok(readings
-            .allocated()
-            .is_some_and(|has| has + BALLOON_STEP <= size))
+        Ok(readings.allocated().is_some_and(|has| has + BALLOON_STEP <= size))
     }
 
     /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.
@@ -182,9 +175,8 @@ impl Release {
             (Some(_), true) => steps(vm, config, configured, least),
             (Some(_), false) => steps_of_stopped(vm, config, configured),
         };
-        let stays_grown = warnings
-            .iter()
-            .any(|warning| matches!(warning, ReleaseWarning::BalloonNeeded { .. }));
+        let stays_grown =
+            warnings.iter().any(|warning| matches!(warning, ReleaseWarning::BalloonNeeded { .. }));
         let plugs = guest.baseline.is_some() && readings.runs() && config.is_plugged_by_agent();
         commands.retain(|command| !plugs || command.options() != [SizeOption::Vcpus.name()]);
         let options = commands.iter().flat_map(SetCommand::options);
@@ -199,9 +191,7 @@ impl Release {
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
         if plugs {
-            plan.steps.push(Step::RestoreVcpus(
-                configured.vcpus.unwrap_or(configured.max_vcpus),
-            ));
+            plan.steps.push(Step::RestoreVcpus(configured.vcpus.unwrap_or(configured.max_vcpus)));
         }
         // A VM that needs its memory keeps it until its next power cycle, which must end that.
         // The active `balloon` is restored even if the preparation has a pending one. Otherwise, the value that the agent has set would
@@ -211,41 +201,31 @@ impl Release {
             ours.contains(&balloon) && configured.balloon <= Some(config.next().memory);
         if stays_grown && (!config.is_pending(balloon) || may_replace) {
             let restore = Box::new(Step::Edit(FileEdit::RestoreBalloon));
-            plan.steps.push(Step::Optional(
-                restore,
-                "the VM also starts with its present memory",
-            ));
+            plan.steps.push(Step::Optional(restore, "the VM also starts with its present memory"));
         }
         // The file need not show the size: memory can be reclaimed, the guest can have deflated its balloon, and a lock delays the update
         // after a scale-up. A guest that reboots has all its memory, but its balloon still has the old target.
-        if let Some((size, has)) = released_size(guest)
-            .zip(readings.allocated())
-            .filter(|_| !stays_grown)
+        if let Some((size, has)) =
+            released_size(guest).zip(readings.allocated()).filter(|_| !stays_grown)
         {
             let is_plugged = readings.plugged_growth() > Mib::ZERO;
             // pvestatd decides about the balloon of an auto-ballooned VM, but unplugs nothing.
-            let size = if is_plugged && configured.shares != Some(0) {
-                config.memory
-            } else {
-                size
-            };
+            let size =
+                if is_plugged && configured.shares != Some(0) { config.memory } else { size };
             let has_more = has > size + Mib(1)
                 && (is_plugged
                     || configured.shares == Some(0) && config.memory == configured.memory);
             let needs = least.filter(|least| has_more && *least > size);
-            self.released
-                .warn(needs.map(|needs| ReleaseWarning::BalloonNeeded {
-                    vm,
-                    configured: size,
-                    needs,
-                }));
+            self.released.warn(needs.map(|needs| ReleaseWarning::BalloonNeeded {
+                vm,
+                configured: size,
+                needs,
+            }));
             // Each step acts only on its side of `size`, and a moving balloon can pass that size in between.
             let passes = self.has_lower_target && has > size;
             let lowers = passes || has_more && least.is_some() && needs.is_none();
-            plan.steps
-                .extend(lowers.then_some(Step::LowerBalloon(size)));
-            plan.steps
-                .extend((passes || has <= size).then_some(Step::RaiseBalloon(size)));
+            plan.steps.extend(lowers.then_some(Step::LowerBalloon(size)));
+            plan.steps.extend((passes || has <= size).then_some(Step::RaiseBalloon(size)));
         }
         if guest.baseline.is_some() {
             plan.steps.push(Step::CheckPending(options));
@@ -263,10 +243,8 @@ impl Release {
         inputs: &Inputs<'_, impl SharedFiles>,
     ) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
-        let is_managed = matches!(
-            inputs.settings.selection(&inputs.candidate()?),
-            Selection::Managed(_)
-        );
+        let is_managed =
+            matches!(inputs.settings.selection(&inputs.candidate()?), Selection::Managed(_));
         if guest.baseline.is_none() && !is_managed {
             return Ok(Plan::default());
         }
@@ -278,15 +256,10 @@ impl Release {
         }
         let least = readings.need.clone()?.map(least_memory);
         // The kernel's limit counts only if the agent has changed the memory, or can have raised it before the file followed.
-        let was_set = guest
-            .baseline
-            .as_ref()
-            .is_some_and(|baseline| baseline.was_set(SizeOption::Memory));
-        let can_raise = readings
-            .can
-            .container
-            .get(&Method::Limit)
-            .is_some_and(|can| can.obstacle().is_none());
+        let was_set =
+            guest.baseline.as_ref().is_some_and(|baseline| baseline.was_set(SizeOption::Memory));
+        let can_raise =
+            readings.can.container.get(&Method::Limit).is_some_and(|can| can.obstacle().is_none());
         let limit = readings
             .limit
             .clone()?
@@ -326,12 +299,7 @@ impl Release {
         self.released.listed = is_listed(inputs)?;
         let preparation = guest.known_preparation(files);
         self.released.prepared = preparation.undo().1.restored;
-        if self
-            .released
-            .prepared
-            .iter()
-            .any(|option| option == "memory")
-        {
+        if self.released.prepared.iter().any(|option| option == "memory") {
             self.released.notes.extend(tmpfs_risk(guest));
         }
         // The restored values can have replaced pending values of this program.
@@ -379,21 +347,12 @@ pub fn released_size(guest: &OwnedConfig) -> Option<Mib> {
 
 /// The memory above its configured size that a running guest has and needs. DIMMs never go back, so they do not count.
 fn growth_in_use<F>(inputs: &Inputs<'_, F>) -> Result<Option<Mib>, Refusal> {
-    let OwnedConfig {
-        config,
-        configured,
-        baseline,
-        ..
-    } = inputs.guest;
+    let OwnedConfig { config, configured, baseline, .. } = inputs.guest;
     let (size, has, least) = match config.kind() {
         GuestKind::Lxc if baseline.is_none() => return Ok(None),
         GuestKind::Lxc => {
             let readings = inputs.container()?;
-            (
-                configured.memory,
-                readings.limit.clone()?,
-                readings.need.clone()?.map(least_memory),
-            )
+            (configured.memory, readings.limit.clone()?, readings.need.clone()?.map(least_memory))
         }
         GuestKind::Qemu if config.virtio_mem.is_none() && configured.shares != Some(0) => {
             return Ok(None);

@@ -111,11 +111,7 @@ impl Rightsize {
     }
 
     fn add_change(&mut self, from: Amount, to: Amount, is_pending: bool) -> Plan {
-        let change = Some(Resized {
-            from: from.value(),
-            to: to.value(),
-            pending: is_pending,
-        });
+        let change = Some(Resized { from: from.value(), to: to.value(), pending: is_pending });
         match to.resource() {
             Resource::Cpu => self.set.cpu = change,
             Resource::Memory => self.set.memory = change,
@@ -131,10 +127,7 @@ impl Rightsize {
         let (guest, resource) = (inputs.guest, order.resource());
         let is_undo = matches!(order, Resize::Undo(_));
         let limits = fixed_limits(inputs, resource)?;
-        let mut bounds = ResizeLimits {
-            places: inputs.places()?.clone(),
-            may_raise: true,
-        };
+        let mut bounds = ResizeLimits { places: inputs.places()?.clone(), may_raise: true };
         let preparation = guest.preparation(inputs.files)?;
         let mut change = match preparation.resize(order, &bounds, guest.at) {
             ResizeOutcome::Unchanged => return Ok(self.next_order()),
@@ -246,9 +239,7 @@ fn lack_of_memory<F>(
             let restarts = if may_fit_soon { IF_A_VM_RESTARTS } else { "" };
             lacks.map(|lacks| format!("the node lacks {lacks} for {to}{restarts}"))
         }
-        Err(why) => Some(format!(
-            "it is unknown whether the node has the memory for {to} ({why})"
-        )),
+        Err(why) => Some(format!("it is unknown whether the node has the memory for {to} ({why})")),
     })
 }
 
@@ -310,21 +301,12 @@ fn too_deep_a_cut(
     if to.value() >= from.value() {
         return Ok(None);
     }
-    let own = guest.with_limits(
-        inputs.files,
-        &*inputs.settings.after_opt_in(&inputs.candidate()?)?,
-    )?;
-    let minimum = own.minimum(
-        resource,
-        &guest
-            .configured
-            .before(guest.preparation(inputs.files)?.rightsized()),
-    );
+    let own =
+        guest.with_limits(inputs.files, &*inputs.settings.after_opt_in(&inputs.candidate()?)?)?;
+    let minimum = own
+        .minimum(resource, &guest.configured.before(guest.preparation(inputs.files)?.rightsized()));
     if let Some(minimum) = minimum.filter(|minimum| to.value() < minimum.value()) {
-        return Ok(Some(format!(
-            "{to} is below its {}.min of {minimum}",
-            resource.key()
-        )));
+        return Ok(Some(format!("{to} is below its {}.min of {minimum}", resource.key())));
     }
     let (Amount::Memory(from), Amount::Memory(to)) = (from, to) else {
         return Ok(None);

@@ -126,18 +126,9 @@ impl FileEdit {
                 return Err(Denied::State(OutcomeCause::Outdated));
             }
             Self::Write { change, in_notes } => present.write(files, change, runs, *in_notes)?,
-            Self::Repair {
-                circumstances,
-                in_notes,
-            } => {
-                result.repairs = present.repair(
-                    files,
-                    Circumstances {
-                        runs,
-                        ..*circumstances
-                    },
-                    *in_notes,
-                )?;
+            Self::Repair { circumstances, in_notes } => {
+                result.repairs =
+                    present.repair(files, Circumstances { runs, ..*circumstances }, *in_notes)?;
             }
             Self::Withhold => present.withhold(files)?,
             Self::InheritLimits => present.inherit_limits(files)?,

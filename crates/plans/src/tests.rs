@@ -36,10 +36,7 @@ const CEILING: &str = "balloon: 2048\ncores: 2\nmemory: 12288\nostype: l26\nshar
 const RECORD: &str = "vm-autoscale/prepared/101.json";
 
 fn places() -> StartNodes {
-    let here = StartNode {
-        cpus: Some(16),
-        limits: Default::default(),
-    };
+    let here = StartNode { cpus: Some(16), limits: Default::default() };
     StartNodes {
         virtio_mem: Default::default(),
         cpus_elsewhere: Default::default(),
@@ -78,16 +75,8 @@ impl Node {
             may_be_booting: false,
             offline: None,
         };
-        let readings = CommandReadings {
-            vm: Some(Ok(running)),
-            ..CommandReadings::default()
-        };
-        Self {
-            files,
-            readings,
-            settings: Settings::default(),
-            places: places(),
-        }
+        let readings = CommandReadings { vm: Some(Ok(running)), ..CommandReadings::default() };
+        Self { files, readings, settings: Settings::default(), places: places() }
     }
 
     /// A VM with `config` whose balloon the agent has set to 2 GiB.
@@ -120,21 +109,14 @@ impl Node {
     fn answering(mut self, memory: Mib) -> Self {
         let running = self.readings.vm.as_mut().unwrap().as_mut().unwrap();
         running.answers = Some(Ok(Answers {
-            balloon: Ok(Some(Balloon {
-                actual: Mib(2048),
-                max_mem: Some(memory),
-            })),
+            balloon: Ok(Some(Balloon { actual: Mib(2048), max_mem: Some(memory) })),
             guest_stats: Ok(Some(GuestStats {
                 last_update: Some(running.at),
                 total: Some(Mib(2048)),
                 available: Some(Mib(1024)),
                 ..GuestStats::default()
             })),
-            memory: Ok(MemorySize {
-                virtio_mem: None,
-                base: memory,
-                plugged: Mib::ZERO,
-            }),
+            memory: Ok(MemorySize { virtio_mem: None, base: memory, plugged: Mib::ZERO }),
             cut_off: None,
             repeats_sizes: false,
             ..Answers::timed_out()
@@ -149,8 +131,7 @@ impl Node {
     fn set(&self, name: &str, value: &str) {
         let mut lines = ConfigLines::new(&self.guest().text);
         lines.set_now(name, Some(value));
-        self.files
-            .put(&config_path(&node(), vm()), Some(&lines.text()));
+        self.files.put(&config_path(&node(), vm()), Some(&lines.text()));
     }
 
     fn guest(&self) -> OwnedConfig {
@@ -188,19 +169,13 @@ impl Node {
 }
 
 fn prepare_for_12_gib() -> Prepare {
-    let memory = Some(RequestedLimits {
-        min: None,
-        max: Some(Bound::Size(Mib(12288))),
-    });
+    let memory = Some(RequestedLimits { min: None, max: Some(Bound::Size(Mib(12288))) });
     let order = PrepareOrder {
         is_root: true,
         vm: vm(),
         deflate_on_oom: false,
         only_needed: false,
-        limits: AdminLimits {
-            memory,
-            ..AdminLimits::default()
-        },
+        limits: AdminLimits { memory, ..AdminLimits::default() },
     };
     Prepare::new(order, false)
 }
@@ -232,10 +207,7 @@ fn only_an_admins_release_gets_the_memory_of_a_vm_that_has_just_stopped() {
     assert_eq!(node.release(false), Ok(Some(Mib(8192))));
     let mut retry = Release::new(vm(), Actor::Root, false);
     retry.is_retry = true;
-    assert_eq!(
-        node.plan(&mut retry).err(),
-        Some(Refusal::Waits(MemoryWait::NodeLacks(Mib(4096))))
-    );
+    assert_eq!(node.plan(&mut retry).err(), Some(Refusal::Waits(MemoryWait::NodeLacks(Mib(4096)))));
 }
 
 #[test]
@@ -269,10 +241,7 @@ fn a_release_asks_only_for_memory_on_which_the_vm_can_rely() {
     let refusal = Node::with(PLAIN).release(false);
     assert!(matches!(&refusal, Err(Refusal::Failed(why)) if why.contains("--force")));
     assert_eq!(Node::with(PLAIN).release(true), Ok(None));
-    assert_eq!(
-        Node::with(&format!("balloon: 0\n{PLAIN}")).release(false),
-        Ok(None)
-    );
+    assert_eq!(Node::with(&format!("balloon: 0\n{PLAIN}")).release(false), Ok(None));
     let auto_ballooned = Node::reduced(&format!("balloon: 3072\n{PLAIN}")).free(1024.0);
     assert_eq!(auto_ballooned.release(false), Ok(Some(Mib(3072))));
 
@@ -320,14 +289,8 @@ fn a_release_restores_the_sizes_before_it_removes_its_tag_and_leaves_other_tags_
             }
         }
     };
-    assert_eq!(
-        commands("Prod;AutoScale;Ubuntu-24.04"),
-        "qm set 101 --tags 'Prod;Ubuntu-24.04'"
-    );
-    assert_eq!(
-        commands("zeta;autoscale;Alpha"),
-        "qm set 101 --tags 'zeta;Alpha'"
-    );
+    assert_eq!(commands("Prod;AutoScale;Ubuntu-24.04"), "qm set 101 --tags 'Prod;Ubuntu-24.04'");
+    assert_eq!(commands("zeta;autoscale;Alpha"), "qm set 101 --tags 'zeta;Alpha'");
     assert_eq!(commands("autoscale"), "qm set 101 --delete tags");
     assert_eq!(commands("Prod;autoscale-node"), "");
 }
@@ -387,10 +350,7 @@ fn an_undo_for_which_the_node_lacks_memory_waits_for_the_power_cycle() {
 #[test]
 fn prepare_writes_what_its_preview_shows() {
     let node = Node::with_range(&format!("balloon: 0\nhotplug: cpu\n{PLAIN}"));
-    let order = PrepareOrder {
-        only_needed: false,
-        ..PrepareOrder::for_limits(vm())
-    };
+    let order = PrepareOrder { only_needed: false, ..PrepareOrder::for_limits(vm()) };
     let mut preview = Prepare::new(order, true);
     let plan = node.plan(&mut preview).unwrap();
     assert!(plan.is_last && plan.steps.is_empty() && preview.prepared.has_changes());
@@ -403,10 +363,7 @@ fn prepare_writes_what_its_preview_shows() {
         assert_eq!(lines.at_next_start(option), value);
     }
     let slots = node.guest().config.next().vcpu_slots;
-    assert_eq!(
-        slots.map(|slots| slots.count()),
-        preview.prepared.vcpu_slots
-    );
+    assert_eq!(slots.map(|slots| slots.count()), preview.prepared.vcpu_slots);
 }
 
 #[test]
@@ -419,9 +376,7 @@ fn prepare_sets_nothing_if_an_admin_changes_the_cores_meanwhile() {
     };
     node.set("cores", "4");
     let edited = node.guest();
-    let refusal = edit
-        .apply(&node.files, &planned, &edited, true)
-        .unwrap_err();
+    let refusal = edit.apply(&node.files, &planned, &edited, true).unwrap_err();
     assert!(refusal.to_string().contains("run the command again"));
     assert_eq!((node.guest().text, node.record()), (edited.text, None));
 }

@@ -14,16 +14,11 @@ pub(crate) fn write<F>(inputs: &Inputs<'_, F>, change: Change) -> Result<Plan, R
         in_notes: inputs.settings.record_in_notes,
     })]);
     if !live.is_empty() && inputs.vm()?.runs() {
-        let memory = live
-            .iter()
-            .filter(|setting| matches!(setting.option.as_str(), "memory" | "balloon"));
-        plan.commits = memory
-            .filter_map(|setting| setting.value.parse().ok())
-            .max()
-            .map(Mib);
+        let memory =
+            live.iter().filter(|setting| matches!(setting.option.as_str(), "memory" | "balloon"));
+        plan.commits = memory.filter_map(|setting| setting.value.parse().ok()).max().map(Mib);
         let waits = "it may get its new size only with its next power cycle";
-        plan.steps
-            .push(Step::Optional(Box::new(Step::ApplyPending(live)), waits));
+        plan.steps.push(Step::Optional(Box::new(Step::ApplyPending(live)), waits));
     }
     plan.steps.push(Step::UpdateNotes);
     Ok(plan)
@@ -52,9 +47,6 @@ pub(crate) fn repair(
     if preparation.template().is_some() && !inputs.settings.vms.contains_key(&guest.vm) {
         plan.steps.push(Step::Edit(FileEdit::InheritLimits));
     }
-    plan.steps.push(Step::Edit(FileEdit::Repair {
-        circumstances,
-        in_notes,
-    }));
+    plan.steps.push(Step::Edit(FileEdit::Repair { circumstances, in_notes }));
     Ok(plan)
 }

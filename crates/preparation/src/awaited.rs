@@ -47,8 +47,7 @@ impl Awaited {
 
     /// Forgets the values that a VM with `config` and `lines` has got, or has lost in a rollback.
     pub(crate) fn settle(&mut self, config: &VmConfig, lines: &ConfigLines) {
-        self.values
-            .retain(|name, value| as_stored(name, lines.active(name)) != *value);
+        self.values.retain(|name, value| as_stored(name, lines.active(name)) != *value);
         if self.is_empty() || self.generation != config.generation {
             *self = Self::default();
         }
@@ -74,8 +73,7 @@ impl Awaited {
         for name in Resource::ALL.into_iter().flat_map(options) {
             let value = after.at_next_start(name);
             if value != before.at_next_start(name) {
-                self.values
-                    .insert((*name).to_owned(), as_stored(name, value));
+                self.values.insert((*name).to_owned(), as_stored(name, value));
             }
         }
         self.generation.clone_from(&config.generation);

@@ -91,18 +91,15 @@ impl Change {
     /// The values that differ from those of the next start in `lines`; `None` deletes an option.
     pub fn differences(&self, lines: &ConfigLines) -> BTreeMap<String, Option<String>> {
         let sizes = self.sizes.iter().flat_map(|size| &size.at_start);
-        let mut values: BTreeMap<_, _> = sizes
-            .map(|(option, value)| (option.name().to_owned(), value.clone()))
-            .collect();
+        let mut values: BTreeMap<_, _> =
+            sizes.map(|(option, value)| (option.name().to_owned(), value.clone())).collect();
         values.extend(self.others.clone());
         values.retain(|name, value| lines.at_next_start(name) != value.as_deref());
         values
     }
 
     pub(crate) fn size_of(&self, resource: Resource) -> Option<&NewSize> {
-        self.sizes
-            .iter()
-            .find(|size| resource_of(&size.wanted) == resource)
+        self.sizes.iter().find(|size| resource_of(&size.wanted) == resource)
     }
 }
 
@@ -119,11 +116,7 @@ impl Preparation<'_> {
             record.is_compared = false;
             record.written.clear();
         }
-        Change {
-            record,
-            own_args: config.next().own_args(),
-            ..Change::default()
-        }
+        Change { record, own_args: config.next().own_args(), ..Change::default() }
     }
 
     /// Adds to `change` that the guest gets the `wanted` values.
@@ -143,21 +136,14 @@ impl Preparation<'_> {
         if file.is_vm() && timing == Timing::Raise && file.held_at(&running) < file.held_at(&wanted)
         {
             let names = rules::live_options(file.config, &file.with(&at_start), resource);
-            let live = at_start
-                .iter()
-                .filter(|(option, _)| names.contains(&option.name()));
+            let live = at_start.iter().filter(|(option, _)| names.contains(&option.name()));
             change.live.extend(
                 live.filter_map(|(option, value)| {
                     Some(Setting::new(option.name(), value.as_ref()?))
                 }),
             );
         }
-        change.sizes.push(NewSize {
-            wanted,
-            running,
-            at_start,
-            timing,
-        });
+        change.sizes.push(NewSize { wanted, running, at_start, timing });
     }
 
     /// The configuration at the next start after `change`, without the agent's scaling.
@@ -212,12 +198,7 @@ impl Preparation<'_> {
                 let is_pending = config.is_pending(option.name());
                 configured.set(
                     option,
-                    file.options(if is_pending {
-                        &size.running
-                    } else {
-                        &size.wanted
-                    })
-                    .get(option),
+                    file.options(if is_pending { &size.running } else { &size.wanted }).get(option),
                 );
                 touched.push(option);
             }
@@ -241,25 +222,13 @@ impl Preparation<'_> {
         }
         touched.retain(|option| *option != SizeOption::Cores || config.kind() == GuestKind::Lxc);
 
-        let mut intent = if is_of(&self.stored, file) {
-            self.stored.clone()
-        } else {
-            Record::default()
-        };
+        let mut intent =
+            if is_of(&self.stored, file) { self.stored.clone() } else { Record::default() };
         intent.uuid.clone_from(&record.uuid);
         intent.uid.clone_from(&record.uid);
         let sizes = change.sizes.into_iter().map(|size| size.wanted).collect();
-        intent.intent = Some(Box::new(Intent {
-            values,
-            record: record.clone(),
-            sizes,
-        }));
-        let after = GuestFile {
-            config: &config,
-            lines: &lines,
-            configured,
-            unfinished: &[],
-        };
+        intent.intent = Some(Box::new(Intent { values, record: record.clone(), sizes }));
+        let after = GuestFile { config: &config, lines: &lines, configured, unfinished: &[] };
         Ok(Applied {
             intent,
             line: Preparation::new(after, record.clone()).due_line().text(),
@@ -267,11 +236,7 @@ impl Preparation<'_> {
                 .into_iter()
                 .map(|option| (option, configured.get(option)))
                 .collect(),
-            own_pending: record
-                .own_pending(&lines)
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
+            own_pending: record.own_pending(&lines).into_iter().map(str::to_owned).collect(),
             record,
             text,
         })
@@ -310,11 +275,7 @@ impl Preparation<'_> {
         };
         for size in &change.sizes {
             for (option, value) in &size.at_start {
-                set(
-                    option.name(),
-                    value.as_deref(),
-                    runs && size.timing != Timing::Now,
-                );
+                set(option.name(), value.as_deref(), runs && size.timing != Timing::Now);
             }
         }
         for (name, value) in &change.others {
@@ -350,13 +311,7 @@ impl Preparation<'_> {
         earlier.retain(|value| *value != from);
         earlier.dedup();
         let to = lines.at_next_start(option.name()).map(str::to_owned);
-        Written {
-            from,
-            to,
-            configured,
-            is_overwritten: false,
-            earlier,
-        }
+        Written { from, to, configured, is_overwritten: false, earlier }
     }
 
     /// What the hidden line in the notes should say.

@@ -29,11 +29,9 @@ impl Preparation<'_> {
         for setting in advice.settings() {
             match setting.target() {
                 // The limit follows from the slots.
-                ("cpulimit", value) => drop(
-                    change
-                        .others
-                        .insert(setting.option.clone(), value.map(str::to_owned)),
-                ),
+                ("cpulimit", value) => {
+                    drop(change.others.insert(setting.option.clone(), value.map(str::to_owned)))
+                }
                 (name, value) => self.set_feature(&mut change, name, value),
             }
         }
@@ -53,18 +51,13 @@ impl Preparation<'_> {
 
     /// Adds to `change` that the option `name` gets this `value` until an undo.
     pub(crate) fn set_feature(&self, change: &mut Change, name: &str, value: Option<&str>) {
-        let mut option = self
-            .feature(name)
-            .cloned()
-            .unwrap_or_else(|| PreparedOption {
-                before: self.file.configured_at_start(name),
-                ..PreparedOption::default()
-            });
+        let mut option = self.feature(name).cloned().unwrap_or_else(|| PreparedOption {
+            before: self.file.configured_at_start(name),
+            ..PreparedOption::default()
+        });
         option.values.insert(value.unwrap_or_default().to_owned());
         change.record.options.insert(name.to_owned(), option);
-        change
-            .others
-            .insert(name.to_owned(), value.map(str::to_owned));
+        change.others.insert(name.to_owned(), value.map(str::to_owned));
     }
 
     /// The admin's `hotplug`, if `prepare` has changed it.
@@ -84,8 +77,7 @@ impl Preparation<'_> {
         if self.hotplug_before().as_ref() == Some(features) {
             change.others.insert(
                 HOTPLUG.to_owned(),
-                self.feature(HOTPLUG)
-                    .and_then(|option| option.before.clone()),
+                self.feature(HOTPLUG).and_then(|option| option.before.clone()),
             );
         } else if *features != self.file.config.next().hotplug {
             self.set_feature(change, HOTPLUG, Some(&hotplug_words(features)));
@@ -95,23 +87,16 @@ impl Preparation<'_> {
     /// Whether `prepare` has added this `feature` to `hotplug`.
     pub(crate) fn has_added(&self, feature: Hotplug) -> bool {
         self.file.config.next().hotplug.contains(&feature)
-            && self
-                .hotplug_before()
-                .is_some_and(|before| !before.contains(&feature))
+            && self.hotplug_before().is_some_and(|before| !before.contains(&feature))
     }
 
     /// The change that takes the preparation back, and the options that it names. A running VM keeps its size until its next start.
     pub fn undo(&self) -> (Change, Undone) {
         let mut change = self.no_change();
         let mut undone = Undone::default();
-        for layers in Resource::ALL
-            .into_iter()
-            .filter_map(|resource| self.overwritten(resource))
-        {
+        for layers in Resource::ALL.into_iter().filter_map(|resource| self.overwritten(resource)) {
             self.set_size(&mut change, layers.plain.clone(), Timing::Pending);
-            undone
-                .restored
-                .extend(layers.differences().map(|option| option.name().to_owned()));
+            undone.restored.extend(layers.differences().map(|option| option.name().to_owned()));
         }
         for (name, option) in &self.record.options {
             if self.feature(name).is_some() {
@@ -146,9 +131,7 @@ impl Preparation<'_> {
         features.remove(&Hotplug::Memory);
         self.set_hotplug(&mut change, &features);
         if let Some(option) = self.feature("numa") {
-            change
-                .others
-                .insert("numa".to_owned(), option.before.clone());
+            change.others.insert("numa".to_owned(), option.before.clone());
         }
         change.record.has_failed_dimms = true;
         Some(change)

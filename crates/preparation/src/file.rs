@@ -29,11 +29,7 @@ pub(crate) fn option_named(name: &str) -> Option<SizeOption> {
 }
 
 pub(crate) fn resource_of(values: &Values) -> Resource {
-    if values.contains_key(&SizeOption::Memory) {
-        Resource::Memory
-    } else {
-        Resource::Cpu
-    }
+    if values.contains_key(&SizeOption::Memory) { Resource::Memory } else { Resource::Cpu }
 }
 
 /// The option that is the ceiling among `values`.
@@ -119,16 +115,12 @@ impl GuestFile<'_> {
 
     /// The active values, with those of the agent.
     pub(crate) fn active(&self, resource: Resource) -> Values {
-        Self::values(resource, |option| {
-            self.lines.active(option.name()).map(str::to_owned)
-        })
+        Self::values(resource, |option| self.lines.active(option.name()).map(str::to_owned))
     }
 
     /// The values at the next start, with those of the agent.
     pub(crate) fn at_start(&self, resource: Resource) -> Values {
-        Self::values(resource, |option| {
-            self.lines.at_next_start(option.name()).map(str::to_owned)
-        })
+        Self::values(resource, |option| self.lines.at_next_start(option.name()).map(str::to_owned))
     }
 
     /// The configured values of the running guest.
@@ -154,10 +146,7 @@ impl GuestFile<'_> {
     /// The value of the option `name` at the next start, without the agent's scaling.
     pub(crate) fn configured_at_start(&self, name: &str) -> Option<String> {
         match option_named(name) {
-            Some(option) => self
-                .next(option.method().resource())
-                .remove(&option)
-                .flatten(),
+            Some(option) => self.next(option.method().resource()).remove(&option).flatten(),
             None => self.lines.at_next_start(name).map(str::to_owned),
         }
     }
@@ -188,10 +177,7 @@ impl GuestFile<'_> {
         for (option, value) in values {
             lines.set_now(option.name(), value.as_deref());
         }
-        VmConfig {
-            vcpu_slots: None,
-            ..VmConfig::parse(&lines.text()).next().clone()
-        }
+        VmConfig { vcpu_slots: None, ..VmConfig::parse(&lines.text()).next().clone() }
     }
 
     /// The size of the guest with `values`; `None` for a container with all CPUs of its node.

@@ -68,21 +68,13 @@ impl<'a> Preparation<'a> {
     pub fn new(file: GuestFile<'a>, stored: Record) -> Self {
         let line = Line::read(&file);
         let (record, source) = own_record(&file, &stored, &line);
-        Self {
-            file,
-            stored,
-            record,
-            source,
-            line,
-        }
+        Self { file, stored, record, source, line }
     }
 
     /// Whether the VM has our devices or overwritten sizes at its next start.
     fn has_range(&self) -> bool {
         self.file.config.next().own_args() != OwnArgs::default()
-            || Resource::ALL
-                .iter()
-                .any(|resource| self.overwritten(*resource).is_some())
+            || Resource::ALL.iter().any(|resource| self.overwritten(*resource).is_some())
     }
 
     /// Whether an undo has been the last word, so that `hotplug` and `args` are the admin's whatever they contain.
@@ -99,8 +91,7 @@ impl<'a> Preparation<'a> {
     }
 
     fn feature(&self, name: &str) -> Option<&PreparedOption> {
-        self.features()
-            .find_map(|(feature, option)| (feature == name).then_some(option))
+        self.features().find_map(|(feature, option)| (feature == name).then_some(option))
     }
 
     /// Whether the VM has `deflate-on-oom` from `prepare` at its next start.
@@ -165,11 +156,7 @@ impl<'a> Preparation<'a> {
     /// The template that a new clone names in its notes.
     pub fn template(&self) -> Option<VmId> {
         let is_new_clone = self.source == Source::Notes && !self.file.config.template;
-        if is_new_clone {
-            self.line.template
-        } else {
-            None
-        }
+        if is_new_clone { self.line.template } else { None }
     }
 
     /// The limits that a new clone gets from the record of its [template](Self::template). Users with few permissions can write notes,
@@ -187,11 +174,7 @@ fn is_of(record: &Record, file: &GuestFile<'_>) -> bool {
 
 /// The record of the guest with this `file` and this `line`, and its source.
 fn own_record(file: &GuestFile<'_>, stored: &Record, line: &Line) -> (Record, Source) {
-    let mut record = if is_of(stored, file) {
-        stored.clone()
-    } else {
-        Record::default()
-    };
+    let mut record = if is_of(stored, file) { stored.clone() } else { Record::default() };
     let mut source = Source::Record;
     if let Some(intent) = record.intent.take()
         && intent.is_in(file)

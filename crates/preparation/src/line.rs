@@ -60,25 +60,16 @@ impl Line {
         let mut line = Self::default();
         let content = file.lines.notes().find_map(|notes| {
             let content = notes[place_of_line(notes)?].strip_prefix(BEGIN)?;
-            content
-                .strip_suffix(END)?
-                .strip_prefix(VERSION)?
-                .strip_prefix(';')
+            content.strip_suffix(END)?.strip_prefix(VERSION)?.strip_prefix(';')
         });
-        let parts = content
-            .filter(|_| file.is_vm())
-            .unwrap_or_default()
-            .split(';');
+        let parts = content.filter(|_| file.is_vm()).unwrap_or_default().split(';');
         for part in parts.take(8).map(str::trim) {
             line.deflate_on_oom |= part == DEFLATES;
-            line.template = line
-                .template
-                .or_else(|| part.strip_prefix(TEMPLATE)?.parse().ok());
+            line.template = line.template.or_else(|| part.strip_prefix(TEMPLATE)?.parse().ok());
             match pair(part) {
                 Some((name, [before, value])) if is_feature(name, before.as_deref()) => {
                     let values = [value.unwrap_or_default()].into();
-                    line.features
-                        .insert(name.to_owned(), PreparedOption { before, values });
+                    line.features.insert(name.to_owned(), PreparedOption { before, values });
                 }
                 _ => line.overwritten.extend(overwritten(file, part)),
             }
@@ -91,11 +82,7 @@ impl Line {
         let mut parts = Vec::new();
         for layers in &self.overwritten {
             let words = options(layers.resource()).map(|option| {
-                word(
-                    option.name(),
-                    text(&layers.plain, option),
-                    text(&layers.written, option),
-                )
+                word(option.name(), text(&layers.plain, option), text(&layers.written, option))
             });
             parts.push(words.join(" "));
         }
@@ -105,20 +92,14 @@ impl Line {
             parts.extend(pair(&word).is_some().then_some(word.clone()));
         }
         parts.extend(self.deflate_on_oom.then(|| DEFLATES.to_owned()));
-        parts.extend(
-            self.template
-                .map(|template| format!("{TEMPLATE}{template}")),
-        );
+        parts.extend(self.template.map(|template| format!("{TEMPLATE}{template}")));
         (!parts.is_empty()).then(|| format!("{BEGIN}{VERSION}; {}{END}", parts.join("; ")))
     }
 }
 
 /// Whether `prepare` can have changed the option `name` from the value `before`.
 fn is_feature(name: &str, before: Option<&str>) -> bool {
-    matches!(
-        (name, before),
-        ("hotplug" | "numa", _) | ("balloon", Some("0"))
-    )
+    matches!((name, before), ("hotplug" | "numa", _) | ("balloon", Some("0")))
 }
 
 /// The overwritten sizes in one `part` of the line. Users with few permissions can write notes, so the plain values count only if they

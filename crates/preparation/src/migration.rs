@@ -60,11 +60,7 @@ pub fn migrate(json: &str, file: GuestFile<'_>) -> serde_json::Result<Record> {
 fn from_value(json: &Value, file: &GuestFile<'_>) -> serde_json::Result<Record> {
     let mut record = Record::deserialize(json)?;
     let keys = Keys::deserialize(json)?;
-    if record
-        .intent
-        .take()
-        .is_some_and(|intent| intent.is_in(file))
-    {
+    if record.intent.take().is_some_and(|intent| intent.is_in(file)) {
         return from_value(&json["intent"]["record"], file);
     }
     if let Some((values, planned)) = &keys.planned
@@ -80,14 +76,9 @@ fn from_value(json: &Value, file: &GuestFile<'_>) -> serde_json::Result<Record> 
         }
     }
     for (resource, history) in keys.histories {
-        let rightsize = history
-            .editions
-            .last()
-            .and_then(|edition| edition.rightsize.clone());
+        let rightsize = history.editions.last().and_then(|edition| edition.rightsize.clone());
         record.resized.remove(&resource);
-        record
-            .resized
-            .extend(rightsize.map(|step| (resource, step)));
+        record.resized.extend(rightsize.map(|step| (resource, step)));
         overwritten.extend(
             history
                 .editions
@@ -97,9 +88,7 @@ fn from_value(json: &Value, file: &GuestFile<'_>) -> serde_json::Result<Record> 
     }
     overwritten.retain(|layers| !are_same(&layers.plain, &layers.written));
     record.overwritten = overwritten;
-    record
-        .options
-        .retain(|name, _| option_named(name).is_none());
+    record.options.retain(|name, _| option_named(name).is_none());
     record.generation.clone_from(&file.config.generation);
     for (name, written) in &mut record.written {
         written.configured = option_named(name).and_then(|option| file.configured.get(option));
@@ -116,10 +105,8 @@ fn from_options(
 ) -> Vec<Layers> {
     let mut now = file.next(resource);
     for (option, value) in &mut now {
-        if let Some(written) = record
-            .written
-            .get(option.name())
-            .filter(|written| written.is_overwritten)
+        if let Some(written) =
+            record.written.get(option.name()).filter(|written| written.is_overwritten)
         {
             value.clone_from(&written.to);
         }
@@ -156,25 +143,15 @@ fn with_ceiling(record: &Record, file: &GuestFile<'_>, plain: Values, ceiling: f
         let Some(prepared) = record.options.get(option.name()) else {
             continue;
         };
-        let sockets = if *option == SizeOption::Cores {
-            file.config.next().sockets
-        } else {
-            1
-        };
+        let sockets = if *option == SizeOption::Cores { file.config.next().sockets } else { 1 };
         let mut values: Vec<&String> = prepared.values.iter().collect();
         values.sort_by_key(|text| parse(*option, Some(text)));
-        let is_enough = |text: &&&String| {
-            text.parse()
-                .is_ok_and(|value: f64| value >= file.held_at(&plain))
-        };
+        let is_enough =
+            |text: &&&String| text.parse().is_ok_and(|value: f64| value >= file.held_at(&plain));
         *value = if *option == top(&plain) {
             Some((ceiling / f64::from(sockets)).ceil().to_string())
         } else {
-            values
-                .iter()
-                .find(is_enough)
-                .or(values.last())
-                .map(|text| (*text).clone())
+            values.iter().find(is_enough).or(values.last()).map(|text| (*text).clone())
         };
     }
     Layers { written, plain }

@@ -86,9 +86,7 @@ impl NextStart {
     pub fn sentences(&self, vm: VmId) -> Vec<String> {
         let faults = self.repairs.iter().filter(|repair| repair.is_fault());
         let faults = faults.map(|repair| format!("{repair}; the running agent repairs this, and so does `vm-autoscale prepare {vm} --yes`"));
-        faults
-            .chain(self.conflicts.iter().map(|conflict| conflict.sentence(vm)))
-            .collect()
+        faults.chain(self.conflicts.iter().map(|conflict| conflict.sentence(vm))).collect()
     }
 }
 
@@ -115,16 +113,14 @@ impl Repair {
     /// The line for the journal after the repair, which continues the name of `vm`; `None` if it is no news.
     pub fn report(self, vm: VmId) -> Option<String> {
         match self {
-            Self::ConvertedCores => Some(format!(
-                "{self}; it has them back from its next power cycle on"
-            )),
+            Self::ConvertedCores => {
+                Some(format!("{self}; it has them back from its next power cycle on"))
+            }
             Self::KeepsCeiling(_) => Some(format!(
                 "{self}. These options now count as yours, so the agent does not follow your edits of them; `vm-autoscale prepare {vm} --undo` \
                  restores the earlier ones"
             )),
-            _ => self
-                .is_fault()
-                .then(|| format!("{self}; the configuration is repaired")),
+            _ => self.is_fault().then(|| format!("{self}; the configuration is repaired")),
         }
     }
 }
@@ -190,24 +186,15 @@ impl Preparation<'_> {
             || self.stored.intent.is_some()
             || change.record.awaited != self.record.awaited
             || has_old_line;
-        found
-            .repairs
-            .extend(self.convert(&mut change, circumstances));
+        found.repairs.extend(self.convert(&mut change, circumstances));
         let is_unfinished =
             self.finish_sizes(&mut change) | self.rewrite_pending_sizes(&mut change);
         self.check_args(circumstances, &mut found, &mut change);
-        found
-            .repairs
-            .extend(self.fit_vcpus(&mut change, circumstances.runs));
+        found.repairs.extend(self.fit_vcpus(&mut change, circumstances.runs));
         if !self.file.config.template {
             let as_configured = self.planned(&change);
             self.check_start(&as_configured, &mut found, &mut change);
-            self.check_memory(
-                &as_configured,
-                circumstances.doubts_dimms,
-                &mut found,
-                &mut change,
-            );
+            self.check_memory(&as_configured, circumstances.doubts_dimms, &mut found, &mut change);
             self.check_dimms(circumstances.runs, &mut found, &mut change);
         }
         if (is_outdated || is_unfinished) && found.repairs.is_empty() {
@@ -219,20 +206,15 @@ impl Preparation<'_> {
     /// Completes the sizes of a change that was killed between its writes, unless somebody has edited them since.
     fn finish_sizes(&self, change: &mut Change) -> bool {
         let file = &self.file;
-        let Some(intent) = self
-            .stored
-            .intent
-            .as_ref()
-            .filter(|_| self.source == Source::Intent)
+        let Some(intent) = self.stored.intent.as_ref().filter(|_| self.source == Source::Intent)
         else {
             return false;
         };
         for wanted in &intent.sizes {
             let resource = resource_of(wanted);
             let now = file.next(resource);
-            let is_unedited = wanted
-                .keys()
-                .all(|option| agree(wanted, &now, *option) || file.is_scaled(*option));
+            let is_unedited =
+                wanted.keys().all(|option| agree(wanted, &now, *option) || file.is_scaled(*option));
             if is_unedited && change.size_of(resource).is_none() {
                 self.set_size(change, wanted.clone(), Timing::Stay);
             }
@@ -302,23 +284,16 @@ impl Preparation<'_> {
         let is_ours = file.starts_scaled(vcpus)
             || written.is_some_and(|entry| entry.to == at_start.map(|it| it.to_string()));
         if is_ours && !is_replaced && at_start > Some(next.most_vcpus()) {
-            next.vcpus = as_configured
-                .vcpus
-                .map(|vcpus| vcpus.min(as_configured.max_vcpus()));
+            next.vcpus = as_configured.vcpus.map(|vcpus| vcpus.min(as_configured.max_vcpus()));
             found.repairs.push(Repair::Vcpus(next.vcpus));
-            change.others.insert(
-                vcpus.name().to_owned(),
-                vcpus.text(next.vcpus.map(u64::from)),
-            );
+            change.others.insert(vcpus.name().to_owned(), vcpus.text(next.vcpus.map(u64::from)));
         }
         if file.starts_scaled(SizeOption::Memory) {
             next.memory = file.config.memory;
         }
         // A fault that comes only from the admin's own values is not the agent's concern.
         if self.is_prepared() || start_fault(as_configured).is_none() {
-            found
-                .conflicts
-                .extend(start_rules::refusal(&next).map(Conflict::NoStart));
+            found.conflicts.extend(start_rules::refusal(&next).map(Conflict::NoStart));
         }
     }
 

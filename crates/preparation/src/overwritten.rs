@@ -50,11 +50,7 @@ impl Preparation<'_> {
     /// The overwritten sizes of `resource` that the VM has at its next start.
     pub(crate) fn overwritten(&self, resource: Resource) -> Option<&Layers> {
         let has_slots = resource == Resource::Cpu && self.file.config.next().vcpu_slots.is_some();
-        if has_slots {
-            None
-        } else {
-            self.overwritten_as(&self.file.next(resource))
-        }
+        if has_slots { None } else { self.overwritten_as(&self.file.next(resource)) }
     }
 
     /// The overwritten sizes that a copy of the VM can get, now or after the next start.
@@ -75,9 +71,7 @@ impl Preparation<'_> {
     /// `cpulimit` for a size of the agent, which it can also have been.
     fn restored_cores(&self) -> Option<&Layers> {
         let file = &self.file;
-        let is_pending = options(Resource::Cpu)
-            .iter()
-            .any(|option| file.is_pending(*option));
+        let is_pending = options(Resource::Cpu).iter().any(|option| file.is_pending(*option));
         if !self.record.is_compared || is_pending || file.config.vcpu_slots.is_some() {
             return None;
         }
@@ -89,8 +83,7 @@ impl Preparation<'_> {
             };
             layers.resource() == Resource::Cpu && options(Resource::Cpu).into_iter().all(is_agents)
         };
-        self.overwritten_as(&active)
-            .or_else(|| self.record.overwritten.iter().rfind(was_scaled))
+        self.overwritten_as(&active).or_else(|| self.record.overwritten.iter().rfind(was_scaled))
     }
 
     /// Adds the conversion to `change`, if it is due.
@@ -104,10 +97,7 @@ impl Preparation<'_> {
         if self.record.is_undone {
             return repairs;
         }
-        if let Some(old) = self
-            .restored_cores()
-            .or_else(|| self.overwritten(Resource::Cpu))
-        {
+        if let Some(old) = self.restored_cores().or_else(|| self.overwritten(Resource::Cpu)) {
             repairs.push(self.convert_cores(change, old, circumstances));
         }
         if let Some(old) = self.overwritten(Resource::Memory) {
@@ -166,23 +156,10 @@ impl Preparation<'_> {
             let mut wanted = old.plain.clone();
             wanted.insert(SizeOption::Balloon, None);
             let has_device = self.file.config.has_balloon();
-            self.set_size(
-                change,
-                wanted,
-                if has_device {
-                    Timing::Now
-                } else {
-                    Timing::Pending
-                },
-            );
-            let option = PreparedOption {
-                before: Some("0".to_owned()),
-                values: [String::new()].into(),
-            };
-            change
-                .record
-                .options
-                .insert(SizeOption::Balloon.name().to_owned(), option);
+            self.set_size(change, wanted, if has_device { Timing::Now } else { Timing::Pending });
+            let option =
+                PreparedOption { before: Some("0".to_owned()), values: [String::new()].into() };
+            change.record.options.insert(SizeOption::Balloon.name().to_owned(), option);
         }
         Repair::Outdated
     }

@@ -116,10 +116,7 @@ pub(crate) struct Layers {
 
 impl Layers {
     pub(crate) fn plain(values: Values) -> Self {
-        Self {
-            written: values.clone(),
-            plain: values,
-        }
+        Self { written: values.clone(), plain: values }
     }
 
     pub(crate) fn resource(&self) -> Resource {
@@ -209,11 +206,7 @@ impl Record {
             let next = lines.at_next_start(name);
             next != lines.active(name) && next == written.to.as_deref()
         };
-        self.written
-            .iter()
-            .filter(waits)
-            .map(|(name, _)| name.as_str())
-            .collect()
+        self.written.iter().filter(waits).map(|(name, _)| name.as_str()).collect()
     }
 
     /// Those of them that are a new size, and do not only take the agent's scaling back.
@@ -231,10 +224,8 @@ impl Record {
     /// whose pending values are a new size, so that a repair writes them again.
     pub fn mark_overwritten(&mut self, lines: &ConfigLines, names: &[&str]) -> Vec<String> {
         let pending = self.pending_sizes(lines).into_iter();
-        let marked: Vec<String> = pending
-            .filter(|name| names.contains(name))
-            .map(str::to_owned)
-            .collect();
+        let marked: Vec<String> =
+            pending.filter(|name| names.contains(name)).map(str::to_owned).collect();
         for (name, written) in &mut self.written {
             written.is_overwritten |= marked.contains(name);
         }

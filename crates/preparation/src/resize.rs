@@ -80,11 +80,7 @@ impl Preparation<'_> {
     /// The last change of `resource`, unless it is undone or somebody has set another size since.
     fn last_step(&self, resource: Resource) -> Option<&SizeChange> {
         let now = self.layers(resource).plain;
-        let step = self
-            .record
-            .resized
-            .get(&resource)
-            .filter(|step| !step.is_undo)?;
+        let step = self.record.resized.get(&resource).filter(|step| !step.is_undo)?;
         (now == step.after.plain || self.file.size(&now) == Some(step.to)).then_some(step)
     }
 
@@ -117,10 +113,8 @@ impl Preparation<'_> {
             return Layers::plain(plain);
         }
         let overhead = file.held_at(&now.written) - file.held_at(&now.plain);
-        let written = file.resized(
-            &now.written,
-            now.resource().amount(file.held_at(&plain) + overhead),
-        );
+        let written =
+            file.resized(&now.written, now.resource().amount(file.held_at(&plain) + overhead));
         Layers { written, plain }
     }
 
@@ -169,18 +163,13 @@ impl Preparation<'_> {
                 let step = self.record.resized.get(&resource);
                 let step = step.filter(|step| !step.is_undo && Some(step.from) != present);
                 let replaced = step.map(|step| {
-                    format!(
-                        "its size was changed after rightsize; before, it was {}",
-                        step.from
-                    )
+                    format!("its size was changed after rightsize; before, it was {}", step.from)
                 });
                 return (self.lost_undo(resource).or(replaced))
                     .map_or(Ok(ResizeOutcome::Unchanged), Err);
             }
         };
-        let (from, to) = present
-            .zip(file.size(&new.plain))
-            .ok_or("it has all CPUs of its node")?;
+        let (from, to) = present.zip(file.size(&new.plain)).ok_or("it has all CPUs of its node")?;
         if new.written == now.written {
             return Ok(ResizeOutcome::Unchanged);
         }
@@ -211,11 +200,7 @@ impl Preparation<'_> {
         self.set_size(
             &mut change,
             new.written.clone(),
-            if limits.may_raise {
-                Timing::Raise
-            } else {
-                Timing::Stay
-            },
+            if limits.may_raise { Timing::Raise } else { Timing::Stay },
         );
         let is_pending = file.is_vm()
             && self.size_until_power_cycle(&change, &new.written) != file.size(&new.written);
@@ -223,12 +208,7 @@ impl Preparation<'_> {
             change.record.overwritten.retain(|layers| *layers != new);
             change.record.overwritten.push(new);
         }
-        Ok(ResizeOutcome::Change(Box::new(ResizePlan {
-            from,
-            to,
-            is_pending,
-            change,
-        })))
+        Ok(ResizeOutcome::Change(Box::new(ResizePlan { from, to, is_pending, change })))
     }
 
     /// The configured size of a running VM after the `change` to the `wanted` values.
@@ -251,10 +231,7 @@ impl Preparation<'_> {
         if self.file.config.template {
             return Err("it is a template".to_owned());
         }
-        let mut names = options(resource)
-            .map(SizeOption::name)
-            .into_iter()
-            .chain(["sockets"]);
+        let mut names = options(resource).map(SizeOption::name).into_iter().chain(["sockets"]);
         match names.find(|name| self.file.config.is_pending(name) && !self.waits_for(name)) {
             Some(name) => Err(format!(
                 "it already has a pending change of `{name}`, which waits for a power cycle"

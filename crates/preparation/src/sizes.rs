@@ -41,9 +41,8 @@ impl Preparation<'_> {
         let memory =
             find(Resource::Memory).filter(|layers| layers.has_overwritten(SizeOption::Balloon));
         let cpu = find(Resource::Cpu);
-        let behind_old_limit = cpu
-            .filter(|layers| layers.has_overwritten(SizeOption::Cpulimit))
-            .map(|layers| {
+        let behind_old_limit =
+            cpu.filter(|layers| layers.has_overwritten(SizeOption::Cpulimit)).map(|layers| {
                 let plain = file.options(&layers.plain);
                 (plain.vcpus.unwrap_or(plain.max_vcpus), plain.cpulimit)
             });
@@ -54,13 +53,10 @@ impl Preparation<'_> {
         };
         let is_own_limit = Self::is_own_limit(configured.cpulimit, &configs);
         let behind_limit =
-            configs
-                .into_iter()
-                .find(has_filled_slots)
-                .map(|config| match configured.cpulimit {
-                    Some(limit) if is_own_limit => (limit.ceil(), Self::limit_before(&self.record)),
-                    limit => (config.all_cores(), limit),
-                });
+            configs.into_iter().find(has_filled_slots).map(|config| match configured.cpulimit {
+                Some(limit) if is_own_limit => (limit.ceil(), Self::limit_before(&self.record)),
+                limit => (config.all_cores(), limit),
+            });
         BeforePrepare {
             memory: memory.map(|layers| {
                 let plain = file.options(&layers.plain);
@@ -78,10 +74,7 @@ impl Preparation<'_> {
         if !file.is_vm() {
             return file.configured;
         }
-        let mut base = file
-            .config
-            .next_as_configured(&file.configured)
-            .configured_options();
+        let mut base = file.config.next_as_configured(&file.configured).configured_options();
         base.before_prepare = self.before_prepare(&base);
         base
     }
@@ -90,9 +83,7 @@ impl Preparation<'_> {
     pub fn overhead(&self) -> Option<Mib> {
         let mut options = self.file.configured;
         options.before_prepare = self.before_prepare(&options);
-        let overhead = options
-            .most_memory()
-            .saturating_sub(options.unprepared().most_memory());
+        let overhead = options.most_memory().saturating_sub(options.unprepared().most_memory());
         (overhead > Mib::ZERO).then_some(overhead)
     }
 }

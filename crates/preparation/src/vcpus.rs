@@ -16,9 +16,8 @@ impl Preparation<'_> {
         let config = self.file.config;
         let mut repairs = Vec::new();
         let mut next = self.planned(change);
-        let has_slots = [config, config.next(), &next]
-            .iter()
-            .any(|config| config.vcpu_slots.is_some());
+        let has_slots =
+            [config, config.next(), &next].iter().any(|config| config.vcpu_slots.is_some());
         if has_slots && self.unscale_vcpus(change, runs) {
             repairs.push(Repair::ScaledVcpus);
         }
@@ -65,10 +64,9 @@ impl Preparation<'_> {
             return false;
         }
         let configured = file.running(Resource::Cpu);
-        change.others.insert(
-            VCPUS.to_owned(),
-            text(&configured, SizeOption::Vcpus).map(str::to_owned),
-        );
+        change
+            .others
+            .insert(VCPUS.to_owned(), text(&configured, SizeOption::Vcpus).map(str::to_owned));
         true
     }
 
@@ -105,18 +103,13 @@ impl Preparation<'_> {
         if wanted == next.cpulimit {
             return false;
         }
-        change.others.insert(
-            CPULIMIT.to_owned(),
-            wanted.map(|limit| limit.as_f64().to_string()),
-        );
+        change.others.insert(CPULIMIT.to_owned(), wanted.map(|limit| limit.as_f64().to_string()));
         true
     }
 
     /// Puts `cpu` back into the `hotplug` of a VM that has lost the slots for which it was taken out.
     fn return_cpu_hotplug(&self, change: &mut Change, next: &VmConfig) -> bool {
-        let was_taken = self
-            .hotplug_before()
-            .is_some_and(|before| before.contains(&Hotplug::Cpu));
+        let was_taken = self.hotplug_before().is_some_and(|before| before.contains(&Hotplug::Cpu));
         let mut features = next.hotplug.clone();
         let is_due = was_taken && features.insert(Hotplug::Cpu);
         if is_due {

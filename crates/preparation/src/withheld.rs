@@ -44,18 +44,13 @@ impl Preparation<'_> {
                     deflates: value.is_some_and(|args| args.contains(deflation::ARGUMENT)),
                 });
             } else if name != "args" && self.waits_for(name) {
-                withheld
-                    .values
-                    .insert(name.clone(), value.map(str::to_owned));
+                withheld.values.insert(name.clone(), value.map(str::to_owned));
             } else {
                 continue;
             }
             lines.set_pending(name, before.active(name));
         }
-        let record = Record {
-            withheld: Some(Box::new(withheld)),
-            ..self.record.clone()
-        };
+        let record = Record { withheld: Some(Box::new(withheld)), ..self.record.clone() };
         (lines.text() != before.text()).then_some((record, lines))
     }
 

@@ -52,10 +52,7 @@ pub struct StartNodes {
 impl StartNodes {
     /// This node only, with the number of CPUs from `wish`.
     pub(super) fn this_node(wish: TargetSize, limits: DimmLimits) -> Self {
-        let here = StartNode {
-            cpus: Some(wish.host_cpus),
-            limits,
-        };
+        let here = StartNode { cpus: Some(wish.host_cpus), limits };
         Self {
             here,
             others: Vec::new(),
@@ -67,10 +64,7 @@ impl StartNodes {
     }
 
     fn nodes(&self) -> impl Iterator<Item = (Option<&str>, StartNode)> {
-        let others = self
-            .others
-            .iter()
-            .map(|(name, node)| (Some(name.as_str()), *node));
+        let others = self.others.iter().map(|(name, node)| (Some(name.as_str()), *node));
         std::iter::once((None, self.here)).chain(others)
     }
 
@@ -81,11 +75,7 @@ impl StartNodes {
 
     /// The number of CPUs of the largest node of the cluster, as far as it is known.
     fn most_cpus(&self) -> Option<u32> {
-        self.cpus_elsewhere
-            .values()
-            .copied()
-            .chain(self.here.cpus)
-            .max()
+        self.cpus_elsewhere.values().copied().chain(self.here.cpus).max()
     }
 
     /// The obstacles to a start on any of the nodes, certain refusals first.
@@ -96,9 +86,7 @@ impl StartNodes {
     /// Those that depend on the options of `resources`.
     fn obstacles_of(&self, resources: &[Resource], config: &VmConfig) -> Vec<Obstacle> {
         let on = |(name, node): (Option<&str>, StartNode)| {
-            let found = resources
-                .iter()
-                .flat_map(|it| obstacles_of(*it, config, node));
+            let found = resources.iter().flat_map(|it| obstacles_of(*it, config, node));
             let named = found.map(|obstacle| on_node(obstacle, name));
             named.collect::<Vec<_>>()
         };
@@ -183,27 +171,20 @@ impl Advice {
     /// Our words in `args` after the advice, for a VM that has these `before`.
     pub fn own_args(&self, before: OwnArgs) -> OwnArgs {
         OwnArgs {
-            virtio_mem: self
-                .virtio_mem
-                .map_or(before.virtio_mem, DeviceChange::device),
+            virtio_mem: self.virtio_mem.map_or(before.virtio_mem, DeviceChange::device),
             vcpu_slots: self.vcpu_slots.or(before.vcpu_slots),
         }
     }
 
     /// Notes that `what`, which would let `resource` grow further, is not advised.
     pub fn refuse(&mut self, resource: Resource, what: &str, why: String) {
-        self.not_advised
-            .push(format!("the VM does not get {what}, because {why}"));
+        self.not_advised.push(format!("the VM does not get {what}, because {why}"));
         self.obstacles.entry(resource).or_insert(why);
     }
 
     fn add_step(&mut self, step: Vec<AdvisedOption>) {
         for line in step {
-            match self
-                .lines
-                .iter_mut()
-                .find(|l| l.setting.option == line.setting.option)
-            {
+            match self.lines.iter_mut().find(|l| l.setting.option == line.setting.option) {
                 // A later step starts from the values of the earlier steps, so its value includes theirs.
                 Some(earlier) => {
                     earlier.why = format!("{}; {}", earlier.why, line.why);
@@ -250,10 +231,7 @@ impl Methods {
             dimms: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
             // The balloon device also reports how much memory the guest needs, whichever method moves.
             balloon: own.memory.method != MemoryMethod::Off,
-            ceiling: matches!(
-                own.memory.method,
-                MemoryMethod::Auto | MemoryMethod::Balloon
-            ),
+            ceiling: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Balloon),
         }
     }
 
@@ -267,14 +245,8 @@ impl Methods {
         virtio_mem: VirtioMemUse::Ignored,
         plain_memory: None,
     };
-    pub(super) const DIMMS: Self = Self {
-        dimms: true,
-        ..Self::NONE
-    };
-    pub(super) const BALLOON: Self = Self {
-        balloon: true,
-        ..Self::NONE
-    };
+    pub(super) const DIMMS: Self = Self { dimms: true, ..Self::NONE };
+    pub(super) const BALLOON: Self = Self { balloon: true, ..Self::NONE };
 }
 
 /// Advises the options with which `methods` let `vm` reach `wish`. `config` is the configuration at its next start.
@@ -310,12 +282,7 @@ struct Adviser<'a> {
 
 impl<'a> Adviser<'a> {
     fn new(vm: Option<VmId>, config: &VmConfig, places: &'a StartNodes) -> Self {
-        Self {
-            vm,
-            advice: Advice::default(),
-            config: config.clone(),
-            places,
-        }
+        Self { vm, advice: Advice::default(), config: config.clone(), places }
     }
 
     /// The command with which the admin makes `settings`, which no preparation does. `None` if the VM may not start with them.
@@ -342,9 +309,7 @@ impl<'a> Adviser<'a> {
             Some(Obstacle::Refused { why }) => {
                 self.advice.start = Start::Refused;
                 let why = format!("the VM does not start with its current settings: {why}");
-                self.advice
-                    .obstacles
-                    .extend(Resource::ALL.map(|resource| (resource, why.clone())));
+                self.advice.obstacles.extend(Resource::ALL.map(|resource| (resource, why.clone())));
                 self.advice.not_advised.push(why);
                 return self.advice;
             }
@@ -406,8 +371,7 @@ impl<'a> Adviser<'a> {
 
     /// Whether `step` has options for `resource`, and would be advised.
     fn would_take(&self, resource: Resource, step: MissingOptions) -> bool {
-        self.check(Some(resource), step)
-            .is_ok_and(|(step, _)| !step.is_empty())
+        self.check(Some(resource), step).is_ok_and(|(step, _)| !step.is_empty())
     }
 
     /// A step that changes `resource`, with the configuration after it, if no obstacle of that resource is left on any node.
@@ -434,16 +398,12 @@ impl<'a> Adviser<'a> {
         match self.check(resource, step) {
             Ok((step, next)) => {
                 if !step.is_empty() {
-                    self.advice
-                        .resources
-                        .insert(resource.unwrap_or(Resource::Memory));
+                    self.advice.resources.insert(resource.unwrap_or(Resource::Memory));
                 }
                 self.advice.add_step(step);
                 self.config = next;
             }
-            Err(why) => self
-                .advice
-                .refuse(resource.unwrap_or(Resource::Memory), name, why),
+            Err(why) => self.advice.refuse(resource.unwrap_or(Resource::Memory), name, why),
         }
     }
 }
@@ -476,19 +436,11 @@ pub fn growth_range(
         sizes.iter().copied().rfind(|size| *size <= wish.memory)
     });
     let by_balloon = methods.ceiling.then_some(config.memory.min(wish.memory));
-    let by_device = methods
-        .most_by_virtio_mem(config, places)
-        .map(|most| most.min(wish.memory));
-    let most = by_dimms
-        .flatten()
-        .max(by_balloon)
-        .max(by_device)
-        .map_or(size, |most| most.max(size));
+    let by_device = methods.most_by_virtio_mem(config, places).map(|most| most.min(wish.memory));
+    let most =
+        by_dimms.flatten().max(by_balloon).max(by_device).map_or(size, |most| most.max(size));
     GrowthRange {
-        cpu: Some(Span {
-            least,
-            most: most_cpu,
-        }),
+        cpu: Some(Span { least, most: most_cpu }),
         memory: Some(Span { least: size, most }),
     }
 }
@@ -521,10 +473,7 @@ fn name_vhost_limit(advice: &mut Advice, config: &VmConfig, places: &StartNodes,
 type MissingOptions = Result<Vec<AdvisedOption>, String>;
 
 fn line(option: &str, value: impl std::fmt::Display, why: &str) -> AdvisedOption {
-    AdvisedOption {
-        setting: Setting::new(option, value),
-        why: why.to_owned(),
-    }
+    AdvisedOption { setting: Setting::new(option, value), why: why.to_owned() }
 }
 
 /// Corrects memory hotplug without NUMA, which prevents a start.
@@ -532,11 +481,7 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     let mut step = Vec::new();
     let plugs = config.hotplug.contains(&Hotplug::Memory);
     if !config.numa && plugs {
-        step.push(line(
-            "numa",
-            1,
-            "without NUMA the VM does not start with memory hotplug",
-        ));
+        step.push(line("numa", 1, "without NUMA the VM does not start with memory hotplug"));
     }
     // Advise the repair only if the repaired configuration has no obstacle to a start.
     let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
@@ -609,7 +554,7 @@ fn balloon_step(config: &VmConfig) -> MissingOptions {
     }
     if config.args.has("device", "virtio-balloon") {
         return Err(
-            "args has a balloon device of its own, and QEMU refuses a second one".to_owned(),
+            "args has a balloon device of its own, and QEMU refuses a second one".to_owned()
         );
     }
     let why = "the VM gets a balloon device, which reports how much memory the guest needs";

@@ -19,13 +19,7 @@ impl OwnArgs {
         let (virtio_mem, rest) = Device::find(args).unzip();
         let rest = rest.unwrap_or_else(|| args.to_owned());
         let (vcpu_slots, without_slots) = VcpuSlots::find(&rest).unzip();
-        (
-            Self {
-                virtio_mem,
-                vcpu_slots,
-            },
-            without_slots.unwrap_or(rest),
-        )
+        (Self { virtio_mem, vcpu_slots }, without_slots.unwrap_or(rest))
     }
 
     /// `args` with these words in place of our earlier ones; `None` if nothing is left. Ours come first, so that no quote of the
@@ -37,10 +31,7 @@ impl OwnArgs {
             self.vcpu_slots.map(|slots| slots.to_string()),
             Some(rest).filter(|rest| !rest.is_empty()),
         ];
-        parts
-            .into_iter()
-            .flatten()
-            .reduce(|all, part| format!("{all} {part}"))
+        parts.into_iter().flatten().reduce(|all, part| format!("{all} {part}"))
     }
 }
 
@@ -110,8 +101,7 @@ impl Args {
 
     /// Whether the value of an option with this `name` contains `part`.
     pub(crate) fn has(&self, name: &str, part: &str) -> bool {
-        self.options()
-            .any(|option| option.name == name && option.value.contains(part))
+        self.options().any(|option| option.name == name && option.value.contains(part))
     }
 }
 

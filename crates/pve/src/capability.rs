@@ -88,12 +88,7 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabili
         }
         _ => Capability::Now {
             least: Amount::vcpus(1),
-            most: Amount::vcpus(
-                config
-                    .most_vcpus()
-                    .min(wish.host_cpus)
-                    .max(config.max_vcpus()),
-            ),
+            most: Amount::vcpus(config.most_vcpus().min(wish.host_cpus).max(config.max_vcpus())),
             // Proxmox VE documents vCPU hotplug for Linux only (pve-docs: qm.adoc: vCPU hot-plug). Windows guests can
             // get more vCPUs, but the agent does not unplug any.
             shrinks: !config.is_windows()
@@ -196,10 +191,7 @@ fn dimm(
     }
 
     let after = |why: CapabilityCause| {
-        (
-            after_power_cycle(why, settings(config, running, wish, Methods::DIMMS)),
-            Arc::default(),
-        )
+        (after_power_cycle(why, settings(config, running, wish, Methods::DIMMS)), Arc::default())
     };
     if !config.hotplug.contains(&Hotplug::Memory) {
         return after(CapabilityCause::NoMemoryHotplug);
@@ -249,16 +241,9 @@ fn after_power_cycle(why: CapabilityCause, set: Vec<Setting>) -> Capability {
 }
 
 fn disagreements(config: &VmConfig, running: &Running<'_>) -> Vec<String> {
-    let vcpus = running
-        .vcpus
-        .filter(|vcpus| *vcpus != config.plugged_vcpus());
-    let memory = running
-        .answers
-        .ok()
-        .and_then(|answers| answers.memory.as_ref().ok());
-    let memory = memory
-        .map(|memory| memory.total())
-        .filter(|total| *total != config.memory);
+    let vcpus = running.vcpus.filter(|vcpus| *vcpus != config.plugged_vcpus());
+    let memory = running.answers.ok().and_then(|answers| answers.memory.as_ref().ok());
+    let memory = memory.map(|memory| memory.total()).filter(|total| *total != config.memory);
     let vcpus = vcpus.map(|vcpus| vcpu_disagreement(config, vcpus));
     let memory = memory.map(|total| memory_disagreement(config, total));
     vcpus.into_iter().chain(memory).map(String::from).collect()
@@ -267,19 +252,13 @@ fn disagreements(config: &VmConfig, running: &Running<'_>) -> Vec<String> {
 /// If the configuration has more vCPUs than QEMU, `qm set --vcpus` with QEMU's number corrects it (recorded in
 /// 22-vcpus-1-after-divergence.txt). If it has fewer, Proxmox VE refuses every plug, and every unplug times out.
 fn vcpu_disagreement(config: &VmConfig, vcpus: u32) -> CapabilityCause {
-    CapabilityCause::VcpusDiffer {
-        configured: config.plugged_vcpus(),
-        plugged: vcpus,
-    }
+    CapabilityCause::VcpusDiffer { configured: config.plugged_vcpus(), plugged: vcpus }
 }
 
 /// Proxmox VE derives the number of DIMMs from the configuration, so a change would now remove one DIMM too many
 /// (recorded in 23-memory-2048-after-divergence.txt).
 fn memory_disagreement(config: &VmConfig, total: Mib) -> CapabilityCause {
-    CapabilityCause::MemoryDiffers {
-        configured: config.memory,
-        plugged: total,
-    }
+    CapabilityCause::MemoryDiffers { configured: config.memory, plugged: total }
 }
 
 #[cfg(test)]

@@ -40,9 +40,7 @@ pub fn certificates_of(layout: &Layout, node: &NodeName) -> Result<Vec<String>, 
 /// The path of the key of the administrator's own certificate. `TLS_KEY_FILE` in /etc/default/pveproxy can change it.
 fn own_key(layout: &Layout) -> PathBuf {
     let defaults = read_text(&layout.pveproxy_defaults()).unwrap_or_default();
-    let set = defaults
-        .lines()
-        .find_map(|line| line.trim().strip_prefix("TLS_KEY_FILE="));
+    let set = defaults.lines().find_map(|line| line.trim().strip_prefix("TLS_KEY_FILE="));
     match set.map(|path| path.trim().trim_matches(['"', '\''])) {
         Some(path) if !path.is_empty() => layout.root().join(path.trim_start_matches('/')),
         _ => layout.pve_local().join("pveproxy-ssl.key"),
@@ -68,19 +66,9 @@ mod tests {
         write("etc/pve/local/pve-ssl.pem", "by Proxmox VE");
         write("etc/pve/local/pve-ssl.key", "its key");
         write("etc/pve/local/pveproxy-ssl.pem", "the admin's");
-        let lines = || {
-            page_certificate(&layout)
-                .unwrap()
-                .lines()
-                .skip(1)
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        assert_eq!(
-            lines(),
-            "by Proxmox VE, its key",
-            "the other one has no key"
-        );
+        let lines =
+            || page_certificate(&layout).unwrap().lines().skip(1).collect::<Vec<_>>().join(", ");
+        assert_eq!(lines(), "by Proxmox VE, its key", "the other one has no key");
         write("etc/pve/local/pveproxy-ssl.key", "the admin's key");
         assert_eq!(lines(), "the admin's, the admin's key");
         write(

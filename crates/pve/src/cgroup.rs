@@ -63,9 +63,7 @@ impl MemoryUse {
     /// The bytes that the kernel cannot free: without page cache and discarded memory. Reserved huge pages are not included. Memory that is
     /// shared through virtiofs counts as file cache, so the value is far too low for such VMs.
     pub fn without_cache(self) -> u64 {
-        self.current
-            .saturating_sub(self.file)
-            .saturating_sub(self.discarded)
+        self.current.saturating_sub(self.file).saturating_sub(self.discarded)
     }
 
     /// The node's memory that a VM with this configuration occupies, without huge pages. With virtiofs, the guest's own
@@ -86,10 +84,7 @@ impl MemoryUse {
 
 impl Cgroup {
     pub(super) fn from_path(path: PathBuf) -> Self {
-        Self {
-            path,
-            files: Arc::default(),
-        }
+        Self { path, files: Arc::default() }
     }
 
     /// The scope of `vm`.
@@ -130,14 +125,7 @@ impl Cgroup {
     pub fn memory(&self) -> Result<MemoryUse, ReadError> {
         let current = self.bytes("memory.current")?;
         self.read("memory.stat", "file", |text| {
-            let keys = [
-                "file",
-                "anon",
-                "shmem",
-                "swapcached",
-                "active_anon",
-                "inactive_anon",
-            ];
+            let keys = ["file", "anon", "shmem", "swapcached", "active_anon", "inactive_anon"];
             let [file, anon, others @ ..] = values_of(text, keys);
             let [shmem, swapcached, active, inactive] = others.map(Option::unwrap_or_default);
             let unmapped = anon.map(|anon| active.saturating_add(inactive).saturating_sub(anon));
@@ -264,18 +252,11 @@ mod tests {
     fn memory_without_page_cache_is_never_negative() {
         let (_dir, scope) = scope_with(&[
             ("memory.current", "302358528\n"),
-            (
-                "memory.stat",
-                "anon 290000000\nfile 8208384\nfile_mapped 5\n",
-            ),
+            ("memory.stat", "anon 290000000\nfile 8208384\nfile_mapped 5\n"),
         ]);
         let memory = scope.memory().unwrap();
         assert_eq!(memory.without_cache(), 294_150_144);
-        let odd = MemoryUse {
-            discarded: 0,
-            current: 1,
-            file: 2,
-        };
+        let odd = MemoryUse { discarded: 0, current: 1, file: 2 };
         assert_eq!(odd.without_cache(), 0);
     }
 

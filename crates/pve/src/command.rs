@@ -124,9 +124,7 @@ async fn start(
     };
     let program = program.to_string_lossy().into_owned();
     CommandOutput {
-        argv: std::iter::once(program)
-            .chain(args.iter().cloned())
-            .collect(),
+        argv: std::iter::once(program).chain(args.iter().cloned()).collect(),
         ended,
         stdout: stdout.text(),
         stderr: stderr.text(),
@@ -220,11 +218,7 @@ fn ended(status: std::process::ExitStatus) -> Termination {
 /// Ends the process group of `child` with SIGTERM, then with SIGKILL.
 async fn kill_group(child: &mut Child) {
     // The child leads its own process group, so the group's ID is the child's process ID.
-    let Some(group) = child
-        .id()
-        .and_then(|id| i32::try_from(id).ok())
-        .map(Pid::from_raw)
-    else {
+    let Some(group) = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw) else {
         return;
     };
     // Either signal fails if the group has already ended.
@@ -242,10 +236,7 @@ struct Capture {
 
 impl Capture {
     fn new(max: usize) -> Self {
-        Self {
-            bytes: Vec::new(),
-            max,
-        }
+        Self { bytes: Vec::new(), max }
     }
 
     async fn fill(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
@@ -280,10 +271,7 @@ mod tests {
     async fn the_exit_code_and_both_outputs_come_back() {
         let done = sh("echo out; echo err >&2; exit 4", LONG).await;
         assert_eq!(done.ended, Termination::Exited(4));
-        assert_eq!(
-            (done.stdout.as_str(), done.stderr.as_str()),
-            ("out\n", "err\n")
-        );
+        assert_eq!((done.stdout.as_str(), done.stderr.as_str()), ("out\n", "err\n"));
         assert_eq!(done.argv[..2], ["/bin/sh", "-c"]);
         assert!(done.command_line().starts_with("sh -c "));
     }
@@ -303,10 +291,7 @@ mod tests {
     #[tokio::test]
     async fn a_program_that_is_not_there_is_named() {
         let done = run(Path::new("/no/such/qm"), &["set".to_owned()], LONG).await;
-        assert!(
-            matches!(done.ended, Termination::SpawnFailed(_)),
-            "{done:?}"
-        );
+        assert!(matches!(done.ended, Termination::SpawnFailed(_)), "{done:?}");
         assert_eq!(done.command_line(), "qm set");
     }
 
@@ -319,11 +304,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_environment_is_our_own_and_stdin_is_empty() {
-        let done = sh(
-            "cat; env | grep -v '^PWD=\\|^_=\\|^SHLVL=\\|^OLDPWD=' | sort; pwd",
-            LONG,
-        )
-        .await;
+        let done =
+            sh("cat; env | grep -v '^PWD=\\|^_=\\|^SHLVL=\\|^OLDPWD=' | sort; pwd", LONG).await;
         assert_eq!(
             done.stdout,
             "HOME=/root\nLC_ALL=C.UTF-8\nPATH=/usr/sbin:/usr/bin:/sbin:/bin\n/\n"
@@ -332,16 +314,9 @@ mod tests {
 
     #[tokio::test]
     async fn output_beyond_the_bound_is_dropped_and_the_command_still_ends() {
-        let done = sh(
-            "head -c 5000000 /dev/zero; head -c 100000 /dev/zero >&2",
-            LONG,
-        )
-        .await;
+        let done = sh("head -c 5000000 /dev/zero; head -c 100000 /dev/zero >&2", LONG).await;
         assert_eq!(done.ended, Termination::Exited(0));
-        assert_eq!(
-            (done.stdout.len(), done.stderr.len()),
-            (STDOUT_MAX, STDERR_MAX)
-        );
+        assert_eq!((done.stdout.len(), done.stderr.len()), (STDOUT_MAX, STDERR_MAX));
     }
 
     /// The running processes of the group `leader`, without zombies.

@@ -336,10 +336,7 @@ impl VmConfig {
                 self.address_bits = value::address_bits(text)?;
                 self.cpu_model = value::cpu_model(text);
                 self.hides_kvm = value::hides_kvm(text);
-                self.custom_cpu = self
-                    .cpu_model
-                    .as_ref()
-                    .is_some_and(|m| m.starts_with("custom-"));
+                self.custom_cpu = self.cpu_model.as_ref().is_some_and(|m| m.starts_with("custom-"));
             }
             "arch" => self.arch = Some(value::word(text)?),
             "args" => {
@@ -419,16 +416,13 @@ fn key_value(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.split_once(':')?;
     let name = key.trim_end_matches(|c: char| c.is_ascii_digit());
     let well_formed = name.starts_with(|c: char| c.is_ascii_lowercase())
-        && name
-            .bytes()
-            .all(|b| b.is_ascii_lowercase() || b == b'_' || b == b'-');
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_' || b == b'-');
     well_formed.then(|| (key, value.trim()))
 }
 
 /// Whether `key` is `prefix` with a number.
 fn numbered(key: &str, prefix: &str) -> bool {
-    key.strip_prefix(prefix)
-        .is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
+    key.strip_prefix(prefix).is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
 }
 
 /// Adds the options that a line of `[PENDING]` sets or deletes (`delete: vcpus,!balloon`; `!` forces the deletion).

@@ -83,10 +83,7 @@ impl OomCounters {
         let path = directory.join("memory.events");
         let text = read_counters(&path)?;
         let event = |key: &str| value_of(&text, key).ok_or_else(|| missing_content(&path, key));
-        Ok(Self {
-            at_limit: event("oom")?,
-            kills: event("oom_kill")?,
-        })
+        Ok(Self { at_limit: event("oom")?, kills: event("oom_kill")? })
     }
 }
 
@@ -119,10 +116,7 @@ impl ContainerMemory {
 impl ContainerCgroup {
     pub fn new(layout: &Layout, vm: VmId) -> Self {
         let path = layout.container_group(vm);
-        Self {
-            common: Cgroup::from_path(path.clone()),
-            path,
-        }
+        Self { common: Cgroup::from_path(path.clone()), path }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -147,8 +141,7 @@ impl ContainerCgroup {
     /// The number of CPUs that the container may use and that its programs see.
     pub fn cpus(&self) -> Result<u32, ReadError> {
         let parse = |text: &str| cpu_count(text.trim()).ok().filter(|count| *count > 0);
-        self.common
-            .read("cpuset.cpus.effective", "a list of CPUs", parse)
+        self.common.read("cpuset.cpus.effective", "a list of CPUs", parse)
     }
 
     /// Reads the numbers after the `keys` in the file `name`.
@@ -159,10 +152,7 @@ impl ContainerCgroup {
     ) -> Result<[u64; N], ReadError> {
         self.common.read(name, "all counters of cgroup v2", |text| {
             let values = values_of(text, keys);
-            values
-                .iter()
-                .all(Option::is_some)
-                .then(|| values.map(Option::unwrap_or_default))
+            values.iter().all(Option::is_some).then(|| values.map(Option::unwrap_or_default))
         })
     }
 
@@ -182,16 +172,8 @@ impl ContainerCgroup {
             "workingset_refault_file",
             "workingset_refault_anon",
         ];
-        let [
-            anon,
-            shmem,
-            kernel,
-            inactive,
-            active,
-            slab,
-            file_refaults,
-            anon_refaults,
-        ] = self.values("memory.stat", keys)?;
+        let [anon, shmem, kernel, inactive, active, slab, file_refaults, anon_refaults] =
+            self.values("memory.stat", keys)?;
         let sum = |parts: [u64; 3]| parts.into_iter().fold(0, u64::saturating_add);
         // The kernel counts `high`, `max` and `oom` in the group whose limit was reached, and `oom_kill` in the group of
         // the killed process, which is never this one. `memory.events` adds the events of all nested groups, so it does
@@ -233,28 +215,23 @@ impl ContainerCgroup {
         let Some((size, hard)) = self.limits()? else {
             return Ok(capacity);
         };
-        let gap = hard
-            .min(size + gap_above(size))
-            .saturating_sub(size.max(occupied));
+        let gap = hard.min(size + gap_above(size)).saturating_sub(size.max(occupied));
         Ok(capacity.min(size.saturating_sub(occupied)) + gap)
     }
 
     /// The bytes that the container has read from block devices (admin-guide/cgroup-v2.rst). Reads through ZFS are not among them.
     pub fn disk_reads(&self) -> Result<u64, ReadError> {
         let text = read_text(&self.path.join("io.stat"))?;
-        let bytes = text
-            .split_whitespace()
-            .filter_map(|word| word.strip_prefix("rbytes=")?.parse().ok());
+        let bytes =
+            text.split_whitespace().filter_map(|word| word.strip_prefix("rbytes=")?.parse().ok());
         Ok(bytes.fold(0, u64::saturating_add))
     }
 
     /// The most memory that the container has used since its start, with page cache (`memory.peak`). Kernels before 5.19
     /// know only the present use. `None` if the container does not run.
     pub fn memory_peak(&self) -> Option<Mib> {
-        let bytes = self
-            .common
-            .bytes("memory.peak")
-            .or_else(|_| self.common.bytes("memory.current"));
+        let bytes =
+            self.common.bytes("memory.peak").or_else(|_| self.common.bytes("memory.current"));
         Some(Mib(bytes.ok()?.div_ceil(MIB)))
     }
 
@@ -331,11 +308,7 @@ impl ContainerCgroup {
 /// The soft limit in bytes that Proxmox VE sets for a `memory` of `limit`: 1016/1024 of it, or 128 MiB less from 16 GiB
 /// on.
 fn soft_limit(limit: Mib) -> u64 {
-    if limit >= LARGE {
-        limit.saturating_sub(SOFT_GAP_MOST).bytes()
-    } else {
-        limit.0 * 1024 * 1016
-    }
+    if limit >= LARGE { limit.saturating_sub(SOFT_GAP_MOST).bytes() } else { limit.0 * 1024 * 1016 }
 }
 
 /// The inverse of [`soft_limit`]; `None` for another value, such as that of a raw line in the configuration.
@@ -376,10 +349,7 @@ mod tests {
             ("memory.current", "377487360\n"),
             ("memory.swap.current", "52428800\n"),
             ("memory.events", "low 0\nhigh 9\nmax 8\noom 7\noom_kill 6\n"),
-            (
-                "memory.events.local",
-                "low 0\nhigh 3\nmax 1\noom 0\noom_kill 0\n",
-            ),
+            ("memory.events.local", "low 0\nhigh 3\nmax 1\noom 0\noom_kill 0\n"),
             ("memory.high", "max\n"),
             ("memory.max", "1073741824\n"),
         ]);
@@ -388,19 +358,12 @@ mod tests {
         assert_eq!(memory.need(), Mib(356));
         assert_eq!(memory.occupied(), Mib(306));
         assert_eq!((memory.refaults, memory.high, memory.max), (42, 3, 1));
-        assert_eq!(
-            memory.out_of_memory, 0,
-            "the kills happened at limits of nested groups"
-        );
+        assert_eq!(memory.out_of_memory, 0, "the kills happened at limits of nested groups");
         assert!(!memory.was_full(&memory));
 
         assert_eq!(container.growth_capacity().unwrap(), Mib(64));
         container.set_soft_limit(Mib(896)).unwrap();
-        assert_eq!(
-            container.growth_capacity().unwrap(),
-            Mib(64 + 128),
-            "with a gap"
-        );
+        assert_eq!(container.growth_capacity().unwrap(), Mib(64 + 128), "with a gap");
     }
 
     #[test]

@@ -19,36 +19,21 @@ pub fn container_capabilities(
     cpus: Option<u32>,
     (host_cpus, host_memory): (u32, Mib),
 ) -> BTreeMap<Method, Capability> {
-    let moves = |least, most| Capability::Now {
-        least,
-        most,
-        shrinks: true,
-    };
+    let moves = |least, most| Capability::Now { least, most, shrinks: true };
     // A raw `lxc.cgroup2` line competes with the option of Proxmox VE, so it blocks the method.
     let unless_raw = |names: &[&str], can: Capability| {
         let raw = config.container.as_ref().and_then(|c| c.raw_line(names));
         raw.map_or(can, |line| {
-            Capability::blocked_by(CapabilityCause::RawLimit {
-                line: line.to_string(),
-            })
+            Capability::blocked_by(CapabilityCause::RawLimit { line: line.to_string() })
         })
     };
     // A CPU limit above the CPUs of the container would have no effect.
-    let cpu_limit = moves(
-        Amount::Cpu(Cores::milli(100)),
-        Amount::vcpus(cpus.unwrap_or(host_cpus)),
-    );
+    let cpu_limit = moves(Amount::Cpu(Cores::milli(100)), Amount::vcpus(cpus.unwrap_or(host_cpus)));
     let cores = moves(Amount::vcpus(1), Amount::vcpus(host_cpus));
     let memory = moves(Amount::Memory(LEAST_MEMORY), Amount::Memory(host_memory));
     BTreeMap::from([
-        (
-            Method::ContainerCpuLimit,
-            unless_raw(&["lxc.cgroup2.cpu.max"], cpu_limit),
-        ),
-        (
-            Method::Limit,
-            unless_raw(&crate::config_file::ContainerOptions::MEMORY_LIMITS, memory),
-        ),
+        (Method::ContainerCpuLimit, unless_raw(&["lxc.cgroup2.cpu.max"], cpu_limit)),
+        (Method::Limit, unless_raw(&crate::config_file::ContainerOptions::MEMORY_LIMITS, memory)),
         (Method::Cores, unless_raw(&CPU_SETS, cores)),
     ])
 }

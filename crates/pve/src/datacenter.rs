@@ -85,10 +85,8 @@ impl Datacenter {
     pub fn member(&self, vm: VmId, config: &VmConfig) -> Membership {
         let tags = config.tags_as_written.iter();
         let registered = tags.filter(|tag| self.registered_tags.contains(*tag));
-        let in_file = || GuestSize {
-            configured: config.configured_options(),
-            ..GuestSize::default()
-        };
+        let in_file =
+            || GuestSize { configured: config.configured_options(), ..GuestSize::default() };
         let size = || Box::new(self.sizes.get(&vm).cloned().unwrap_or_else(in_file));
         Membership {
             is_released: self.released.contains(&vm),
@@ -149,25 +147,17 @@ impl Datacenter {
 
     /// The command that registers `more` in addition to the registered tags.
     pub fn register(&self, more: &[String]) -> String {
-        let all: BTreeSet<&str> = (self.registered_tags.iter().chain(more))
-            .map(String::as_str)
-            .collect();
+        let all: BTreeSet<&str> =
+            (self.registered_tags.iter().chain(more)).map(String::as_str).collect();
         let all: Vec<&str> = all.into_iter().collect();
-        format!(
-            "pvesh set /cluster/options --registered-tags '{}'",
-            all.join(";")
-        )
+        format!("pvesh set /cluster/options --registered-tags '{}'", all.join(";"))
     }
 }
 
 /// The guests that have a file in the directory `path`.
 fn guests_in(path: PathBuf) -> Result<BTreeSet<VmId>, ReadError> {
     let guest = |file: &fs::DirEntry| {
-        file.file_name()
-            .to_str()?
-            .strip_suffix(".json")?
-            .parse::<VmId>()
-            .ok()
+        file.file_name().to_str()?.strip_suffix(".json")?.parse::<VmId>().ok()
     };
     match fs::read_dir(&path).and_then(|files| files.collect::<io::Result<Vec<_>>>()) {
         Ok(files) => Ok(files.iter().filter_map(guest).collect()),
@@ -227,9 +217,7 @@ fn option<'c>(datacenter_config: &'c str, name: &str) -> &'c str {
 
 fn tags(list: &str) -> BTreeSet<String> {
     let tags = list.split([',', ';', ' ']).map(str::trim);
-    tags.filter(|tag| !tag.is_empty())
-        .map(str::to_owned)
-        .collect()
+    tags.filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -258,10 +246,7 @@ mod tests {
             (member.pool, member.registered_tags.join(" "))
         };
         let in_pool = |pool: &str| Some(pool.to_owned());
-        assert_eq!(
-            member(101, "autoscale;Prod"),
-            (in_pool("prod"), "autoscale prod".to_owned())
-        );
+        assert_eq!(member(101, "autoscale;Prod"), (in_pool("prod"), "autoscale prod".to_owned()));
         assert_eq!(member(102, "AutoScale"), (in_pool("prod"), String::new()));
         assert_eq!(member(103, "prod"), (in_pool("prod/web"), String::new()));
         assert_eq!(member(104, "x").0, None);
@@ -301,12 +286,7 @@ mod tests {
             ("user-allow=free", "prod", "", Some("prod")),
             ("", "prod", "prod;web", None),
             ("", "prod;prod", "prod", Some("prod")),
-            (
-                "user-allow=none,user-allow-list=web",
-                "",
-                "web",
-                Some("web"),
-            ),
+            ("user-allow=none,user-allow-list=web", "", "web", Some("web")),
             ("user-allow=none", "web", "", Some("web")),
             ("user-allow=none", "web", "web", None),
             (list, "db", "db;web", None),

@@ -67,10 +67,7 @@ impl Dialog {
         let program = trusted_command(Path::new(program), args)
             .map_err(|why| format!("cannot be used: {why}"))?;
         let mut command = prepared(&program, args);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let not_started = |e| format!("cannot be started: {e}");
         let mut child = command.spawn().map_err(not_started)?;
         let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
@@ -80,17 +77,10 @@ impl Dialog {
         // At most one line is queued. A program that writes without a question blocks on its full pipe.
         let (sender, lines) = sync_channel(1);
         // If a thread cannot be started, dropping the dialog ends the program.
-        let dialog = Self {
-            child,
-            stdin,
-            lines,
-            asked: 0,
-        };
+        let dialog = Self { child, stdin, lines, asked: 0 };
         let name = command_line(argv);
         let errors = move || {
-            pass_on(stderr, |line| {
-                log(&format!("the policy program {name}: {line}"))
-            });
+            pass_on(stderr, |line| log(&format!("the policy program {name}: {line}")));
         };
         let answers = move || {
             let mut stdout = BufReader::new(stdout);
@@ -112,11 +102,7 @@ impl Dialog {
     /// The reason why there is no answer, as the rest of a sentence that begins with the program's name.
     pub fn query_program(&mut self, question: &ProgramQuestion) -> Result<Amount, String> {
         self.asked += 1;
-        let limit = if self.asked == 1 {
-            START_WITHIN
-        } else {
-            ANSWER_WITHIN
-        };
+        let limit = if self.asked == 1 { START_WITHIN } else { ANSWER_WITHIN };
         let id = self.asked;
         let mut line = serde_json::to_vec(&NumberedQuestion { id, question })
             .map_err(|e| format!("cannot be asked: {e}"))?;
@@ -192,10 +178,7 @@ impl Drop for Dialog {
         // A program that is stuck in the kernel does not end: do not wait for it.
         let deadline = Instant::now() + GRACE;
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "each program has a thread of its own"
-            )]
+            #[expect(clippy::disallowed_methods, reason = "each program has a thread of its own")]
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -212,11 +195,7 @@ mod tests {
         let line = |id: u64, want: &str| format!("{{\"id\": {id}, \"want\": {want}}}\n");
         let size = |answer: &str| requested_size(answer.as_bytes(), 7, mib(8192.0));
         assert_eq!(size(&line(7, "0")), Ok(mib(0.0)));
-        assert_eq!(
-            size(&line(7, "9000")),
-            Ok(mib(9000.0)),
-            "the maximum reduces it"
-        );
+        assert_eq!(size(&line(7, "9000")), Ok(mib(9000.0)), "the maximum reduces it");
         for (answer, why) in [
             (line(6, "4096"), "the id of another question"),
             (line(7, "-1"), "a size below zero"),

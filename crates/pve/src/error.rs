@@ -187,9 +187,7 @@ fn running_vm_problem(text: &str) -> Option<Cause> {
 fn hotplug_problem(stderr: &str) -> Option<(String, String)> {
     let (before, after) = stderr.split_once(": hotplug problem - ")?;
     let option = sanitize(before.lines().last().unwrap_or(before).trim(), 40);
-    let lines = after
-        .lines()
-        .take_while(|line| !line.contains(": hotplug problem - "));
+    let lines = after.lines().take_while(|line| !line.contains(": hotplug problem - "));
     let words = error_summary(lines);
     let repeated = format!("{option}: ");
     let message = words.strip_prefix(&repeated).unwrap_or(&words).to_owned();

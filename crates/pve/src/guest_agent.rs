@@ -121,12 +121,7 @@ struct Visit {
 
 impl GuestAgents {
     pub fn new(layout: Layout, node: NodeName) -> Self {
-        Self {
-            layout,
-            node,
-            silent: Arc::default(),
-            collectors: Arc::default(),
-        }
+        Self { layout, node, silent: Arc::default(), collectors: Arc::default() }
     }
 
     /// The memory that the guest needs, without page cache, according to its /proc/meminfo.
@@ -245,11 +240,7 @@ impl GuestAgents {
             return Err(GuestAgentError::Locked);
         }
         let session = Session::open(&self.layout.guest_agent_socket(vm)).await?;
-        Ok(Visit {
-            session,
-            config,
-            _lock: file,
-        })
+        Ok(Visit { session, config, _lock: file })
     }
 }
 
@@ -257,6 +248,5 @@ async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, GuestAgentError> {
     let done = pools::GUEST_AGENTS.run(work).await;
-    done.map_err(GuestAgentError::unreachable)?
-        .map_err(GuestAgentError::unreachable)
+    done.map_err(GuestAgentError::unreachable)?.map_err(GuestAgentError::unreachable)
 }

@@ -29,16 +29,8 @@ pub struct Check {
 impl Check {
     fn from_result(result: Result<String, String>) -> Self {
         match result {
-            Ok(message) => Self {
-                ok: true,
-                about: Subject::Node,
-                message,
-            },
-            Err(message) => Self {
-                ok: false,
-                about: Subject::Node,
-                message,
-            },
+            Ok(message) => Self { ok: true, about: Subject::Node, message },
+            Err(message) => Self { ok: false, about: Subject::Node, message },
         }
     }
 }
@@ -57,10 +49,7 @@ pub async fn checks(layout: &Layout, pvesh: &Pvesh) -> Vec<Check> {
 
 async fn version(pvesh: &Pvesh) -> Result<String, String> {
     let version = pvesh.version().await.map_err(|e| e.to_string())?;
-    let major = version
-        .split('.')
-        .next()
-        .and_then(|major| major.parse::<u32>().ok());
+    let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     match major {
         Some(major) if major >= OLDEST => Ok(format!("Proxmox VE {version}")),
         _ => Err(format!(
@@ -113,9 +102,7 @@ fn config_file(path: &Path) -> Option<Result<String, String>> {
     let what = if mode & 0o022 != 0 { "changed" } else { "read" };
     Some(match mode & 0o027 {
         0 => Ok(format!("{name} is readable by root only (mode {mode:04o})")),
-        _ => Err(format!(
-            "{name} can be {what} by others (mode {mode:04o}): `chmod 0640 {name}`"
-        )),
+        _ => Err(format!("{name} can be {what} by others (mode {mode:04o}): `chmod 0640 {name}`")),
     })
 }
 
@@ -125,9 +112,7 @@ const OTHERS: [&str; 2] = ["autoscale.py", "lxc_autoscale.py"];
 /// Searches for another autoscaler, with a time limit: the command line of a process that is stuck in the kernel hangs.
 async fn search_processes(layout: &Layout) -> Result<String, String> {
     let layout = layout.clone();
-    let found = pools::PROCESS_SEARCH
-        .run(move || other_autoscaler(&layout))
-        .await;
+    let found = pools::PROCESS_SEARCH.run(move || other_autoscaler(&layout)).await;
     found.map_err(|why| {
         format!(
             "it is unknown whether another autoscaler runs: cannot read the command line of a process ({why}); \
@@ -141,10 +126,8 @@ fn other_autoscaler(layout: &Layout) -> Result<String, String> {
     let processes =
         fs::read_dir(layout.proc()).map_err(|e| format!("cannot list processes: {e}"))?;
     for entry in processes.flatten() {
-        let number = entry
-            .file_name()
-            .to_str()
-            .is_some_and(|name| name.bytes().all(|b| b.is_ascii_digit()));
+        let number =
+            entry.file_name().to_str().is_some_and(|name| name.bytes().all(|b| b.is_ascii_digit()));
         let Ok(line) = read_bytes(&entry.path().join("cmdline")) else {
             continue;
         };
@@ -174,11 +157,9 @@ mod tests {
         let path = dir.path().join("config.yaml");
         assert_eq!(config_file(&path), None);
         fs::write(&path, "").unwrap();
-        for (mode, expected) in [
-            (0o640, None),
-            (0o644, Some("can be read")),
-            (0o660, Some("can be changed")),
-        ] {
+        for (mode, expected) in
+            [(0o640, None), (0o644, Some("can be read")), (0o660, Some("can be changed"))]
+        {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             let result = config_file(&path).unwrap();
             assert_eq!(result.is_ok(), expected.is_none(), "{mode:o}: {result:?}");

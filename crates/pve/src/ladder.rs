@@ -55,10 +55,7 @@ impl DimmLimits {
     }
 
     pub(super) fn with_default_regions(self) -> Self {
-        Self {
-            vhost_regions: None,
-            ..self
-        }
+        Self { vhost_regions: None, ..self }
     }
 
     /// The largest safe memory of a VM with `config`, if the regions of vhost allow less than Proxmox VE does.
@@ -109,10 +106,9 @@ impl Ladder {
     /// All sizes that Proxmox VE accepts for a VM with this configuration, on a node whose CPUs have `host_bits` address bits.
     pub fn for_config(config: &VmConfig, host_bits: Option<u32>) -> Self {
         let (fixed, first) = match config.hugepages {
-            Some(Hugepages::Gib1) => (
-                Mib(STATIC.0.saturating_mul(config.sockets.into())),
-                Mib(SMALLEST_DIMM.0 * 2),
-            ),
+            Some(Hugepages::Gib1) => {
+                (Mib(STATIC.0.saturating_mul(config.sockets.into())), Mib(SMALLEST_DIMM.0 * 2))
+            }
             _ => (STATIC, SMALLEST_DIMM),
         };
         let host = host_bits.unwrap_or(FALLBACK_BITS);
@@ -122,15 +118,8 @@ impl Ladder {
             AddressBits::Exactly(bits) => bits,
         };
         // Proxmox VE rounds the bits down to an even number, and uses half of the address space.
-        let reach = 1u64
-            .checked_shl((bits & !1).saturating_sub(21))
-            .unwrap_or(MOST.0);
-        Self {
-            fixed,
-            first,
-            most: Mib(reach.min(MOST.0)),
-            slots: SLOTS,
-        }
+        let reach = 1u64.checked_shl((bits & !1).saturating_sub(21)).unwrap_or(MOST.0);
+        Self { fixed, first, most: Mib(reach.min(MOST.0)), slots: SLOTS }
     }
 
     /// The sizes that QEMU accepts too, while the VM runs and at its next start with its pending values.
@@ -152,14 +141,8 @@ impl Ladder {
 
     /// The same ladder with at least the DIMMs that a VM of `memory` has, so that the VM can give them back.
     pub fn including(self, memory: Mib) -> Self {
-        let all = Self {
-            slots: SLOTS,
-            ..self
-        };
-        Self {
-            slots: self.slots.max(all.dimms(memory)).min(SLOTS),
-            ..self
-        }
+        let all = Self { slots: SLOTS, ..self };
+        Self { slots: self.slots.max(all.dimms(memory)).min(SLOTS), ..self }
     }
 
     /// The number of DIMMs with which the VM has at least `memory`.
@@ -183,9 +166,7 @@ impl Ladder {
             total = total + Mib(first.0 << (slot / PER_SIZE));
             total
         });
-        std::iter::once(self.fixed)
-            .chain(plugged)
-            .take_while(move |size| *size <= most)
+        std::iter::once(self.fixed).chain(plugged).take_while(move |size| *size <= most)
     }
 
     /// [`Self::sizes`] as a list that all VMs with this ladder share. Most nodes have one or two ladders.
@@ -234,10 +215,7 @@ mod tests {
 
     #[test]
     fn sizes_are_those_of_pves_table() {
-        let sizes: Vec<u64> = ladder("memory: 2048\ncpu: host\n")
-            .sizes()
-            .map(|m| m.0)
-            .collect();
+        let sizes: Vec<u64> = ladder("memory: 2048\ncpu: host\n").sizes().map(|m| m.0).collect();
         assert_eq!(sizes[..3], [1024, 1536, 2048]);
         for (after, total) in [
             (32, 17_408),
@@ -265,22 +243,12 @@ mod tests {
     #[test]
     fn the_cpus_address_bits_bound_it() {
         let most = |config: &str, bits| {
-            Ladder::for_config(&VmConfig::parse(config), bits)
-                .sizes()
-                .last()
-                .unwrap()
-                .0
+            Ladder::for_config(&VmConfig::parse(config), bits).sizes().last().unwrap().0
         };
         assert!(most("cpu: host\n", Some(39)) <= 131_072);
         assert_eq!(most("cpu: kvm64\n", Some(46)), 508_928);
-        assert_eq!(
-            most("cpu: kvm64,phys-bits=host\n", Some(39)),
-            115_712 + 3 * 4096
-        );
-        assert_eq!(
-            most("cpu: kvm64,phys-bits=36\n", Some(46)),
-            17_408 + 15 * 1024
-        );
+        assert_eq!(most("cpu: kvm64,phys-bits=host\n", Some(39)), 115_712 + 3 * 4096);
+        assert_eq!(most("cpu: kvm64,phys-bits=36\n", Some(46)), 17_408 + 15 * 1024);
         assert_eq!(most("memory: 512\n", None), 17_408 + 15 * 1024);
     }
 
@@ -309,11 +277,7 @@ mod tests {
     fn the_regions_of_vhost_bound_it() {
         let card = "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n";
         let on_node = |config: &str, vhost_regions| {
-            let limits = DimmLimits {
-                address_bits: Some(46),
-                vhost_regions,
-                is_arm: false,
-            };
+            let limits = DimmLimits { address_bits: Some(46), vhost_regions, is_arm: false };
             Ladder::on_node(&VmConfig::parse(config), limits)
         };
         for (config, regions, gib) in [
@@ -350,11 +314,8 @@ mod tests {
 
     #[test]
     fn huge_pages_of_1_gib_begin_with_1_gib_for_each_socket() {
-        let sizes: Vec<u64> = ladder("sockets: 2\nhugepages: 1024\n")
-            .sizes()
-            .take(3)
-            .map(|m| m.0)
-            .collect();
+        let sizes: Vec<u64> =
+            ladder("sockets: 2\nhugepages: 1024\n").sizes().take(3).map(|m| m.0).collect();
         assert_eq!(sizes, [2048, 3072, 4096]);
     }
 }

@@ -44,10 +44,8 @@ impl Launch {
                 }
                 // `-m` does not include the DIMMs. Each DIMM has its own `-object`.
                 "object" if property(value, "id").is_some_and(|id| id.starts_with("mem-dimm")) => {
-                    dimms = dimms
-                        + property(value, "size")
-                            .and_then(parse_size)
-                            .unwrap_or_default();
+                    dimms =
+                        dimms + property(value, "size").and_then(parse_size).unwrap_or_default();
                 }
                 "incoming" | "loadstate" => launch.resumed = true,
                 _ => {}
@@ -94,12 +92,7 @@ pub(super) fn is_passthrough(device: &str) -> bool {
 /// Whether an option of QEMU keeps all of the guest's memory on the node: locked, preallocated or in huge pages (QEMU's
 /// manual: `-overcommit`, `-mem-prealloc`, `-mem-path`; `-realtime` in earlier versions).
 pub(super) fn keeps_memory(option: &str, value: &str) -> bool {
-    let is_on = |key| {
-        matches!(
-            property(value, key),
-            Some("on" | "yes" | "true" | "on-fault")
-        )
-    };
+    let is_on = |key| matches!(property(value, key), Some("on" | "yes" | "true" | "on-fault"));
     match option {
         "mem-prealloc" => true,
         "overcommit" => is_on("mem-lock"),
@@ -112,9 +105,7 @@ pub(super) fn keeps_memory(option: &str, value: &str) -> bool {
 
 /// The value of `-m`: `4096` or `size=1024,slots=255,maxmem=524288M`.
 fn boot_memory(value: &str) -> Option<Mib> {
-    property(value, "size")
-        .or_else(|| value.split(',').next())
-        .and_then(parse_size)
+    property(value, "size").or_else(|| value.split(',').next()).and_then(parse_size)
 }
 
 /// The value of `key` in `a=b,c=d`.

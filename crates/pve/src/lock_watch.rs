@@ -55,9 +55,5 @@ impl LockWatch {
 }
 
 fn vm_of(file: &OsStr) -> Option<VmId> {
-    file.to_str()?
-        .strip_prefix("lock-")?
-        .strip_suffix(".conf")?
-        .parse()
-        .ok()
+    file.to_str()?.strip_prefix("lock-")?.strip_suffix(".conf")?.parse().ok()
 }

@@ -24,11 +24,8 @@ pub fn node_name(layout: &Layout) -> Result<NodeName, NodeNameError> {
         Ok(target) => target,
         Err(error) => return Err(NodeNameError::NoLink { path, error }),
     };
-    let name = target
-        .strip_prefix("nodes")
-        .ok()
-        .and_then(Path::to_str)
-        .and_then(|name| name.parse().ok());
+    let name =
+        target.strip_prefix("nodes").ok().and_then(Path::to_str).and_then(|name| name.parse().ok());
     name.ok_or(NodeNameError::BadTarget { path, target })
 }
 

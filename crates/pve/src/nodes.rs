@@ -153,11 +153,7 @@ mod tests {
     }
 
     fn node_status(cpus: u32, total: u64, available: u64) -> Option<NodeStatus> {
-        Some(NodeStatus {
-            cpus,
-            memory_total: Mib(total),
-            memory_available: Mib(available),
-        })
+        Some(NodeStatus { cpus, memory_total: Mib(total), memory_available: Mib(available) })
     }
 
     #[test]
@@ -174,12 +170,7 @@ mod tests {
         let recorded =
             include_str!("../../../tests/data/recordings/bad-days/cluster-rrd-three-nodes.txt");
         let runs = |id: u32| guest_power(recorded, id.try_into().unwrap());
-        let expected = [
-            Some(Power::Running),
-            Some(Power::Stopped),
-            Some(Power::Running),
-            None,
-        ];
+        let expected = [Some(Power::Running), Some(Power::Stopped), Some(Power::Running), None];
         assert_eq!([101, 102, 131, 999].map(runs), expected);
     }
 
@@ -188,32 +179,16 @@ mod tests {
         let line = |name: &str| format!("pve-node-9.0/{name}::::::16:::{}:0\n", 64 * GIB);
         let broken = line("pve3");
         let lines: String = ["pve1", "pve4"]
-            .map(|name| {
-                format!(
-                    "pve2-node/{name}:9::1:0.4:16:0.1:0:{}:{}:0:0\n",
-                    64 * GIB,
-                    GIB
-                )
-            })
+            .map(|name| format!("pve2-node/{name}:9::1:0.4:16:0.1:0:{}:{}:0:0\n", 64 * GIB, GIB))
             .concat();
         let (_dir, layout) = cluster(&members(), Some(&(lines + &broken)));
         let names: Vec<_> = other_online_nodes(&layout).unwrap().into_iter().collect();
-        assert_eq!(
-            names,
-            [
-                ("pve2".parse().unwrap(), None),
-                ("pve3".parse().unwrap(), None)
-            ]
-        );
+        assert_eq!(names, [("pve2".parse().unwrap(), None), ("pve3".parse().unwrap(), None)]);
     }
 
     #[test]
     fn the_free_memory_of_an_older_node_is_computed_from_its_used_memory() {
-        let line = format!(
-            "pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n",
-            64 * GIB,
-            24 * GIB
-        );
+        let line = format!("pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n", 64 * GIB, 24 * GIB);
         let (_dir, layout) = cluster(&members(), Some(&line));
         let others_now = other_online_nodes(&layout).unwrap();
         let pve2: NodeName = "pve2".parse().unwrap();
@@ -227,10 +202,7 @@ mod tests {
             let line = format!(
                 "pve-node-9.0/pve2:9::1:0.4:16:0.1:0:{total}:{used}:0:0:9:1:0:0:{free}:{arc}:0"
             );
-            assert_eq!(
-                parse(&line).unwrap().1.memory_available,
-                Mib::gib(available)
-            );
+            assert_eq!(parse(&line).unwrap().1.memory_available, Mib::gib(available));
         }
     }
 
@@ -243,11 +215,7 @@ mod tests {
         };
         let mut text: String = (100..20_000).map(guest).collect();
         assert!(text.len() > 1 << 20);
-        text += &format!(
-            "pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n",
-            64 * GIB,
-            GIB
-        );
+        text += &format!("pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n", 64 * GIB, GIB);
         let (_dir, layout) = cluster(&members(), Some(&text));
         let pve2: NodeName = "pve2".parse().unwrap();
         assert_eq!(
@@ -262,17 +230,10 @@ mod tests {
             r#""pve3": {"id": 1, "online": 1}"#,
             r#""pve3": {"online": "yes"}, "no/name": 7"#,
         );
-        let line = format!(
-            "pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n",
-            64 * GIB,
-            GIB
-        );
+        let line = format!("pve2-node/pve2:9::1:0.4:16:0.1:0:{}:{}:0:0\n", 64 * GIB, GIB);
         let (_dir, layout) = cluster(&members, Some(&line));
-        let names: Vec<String> = other_online_nodes(&layout)
-            .unwrap()
-            .into_keys()
-            .map(Into::into)
-            .collect();
+        let names: Vec<String> =
+            other_online_nodes(&layout).unwrap().into_keys().map(Into::into).collect();
         assert_eq!(names, ["pve2"]);
         let unreadable = Members::read(&layout).unwrap().unreadable;
         assert_eq!(unreadable.len(), 2, "{unreadable:?}");

@@ -14,9 +14,8 @@ pub fn read_notes(text: &str) -> Option<String> {
         let option = || line.strip_prefix("description:").map(str::trim);
         line.strip_prefix('#').or_else(option)
     });
-    let lines: Result<Vec<_>, _> = encoded
-        .map(|line| percent_decode_str(line).decode_utf8())
-        .collect();
+    let lines: Result<Vec<_>, _> =
+        encoded.map(|line| percent_decode_str(line).decode_utf8()).collect();
     Some(lines.ok()?.join("\n").trim_end().to_owned())
 }
 

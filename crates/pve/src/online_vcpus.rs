@@ -36,11 +36,7 @@ impl OnlineVcpus {
         let earlier = std::mem::take(&mut self.doubtful);
         let follows_plug = std::mem::replace(&mut self.plugged, threads.len()) != threads.len();
         for thread in threads.iter().filter(|thread| !thread.has_run()) {
-            let first = Rises {
-                time: thread.time,
-                count: 0,
-                last: at,
-            };
+            let first = Rises { time: thread.time, count: 0, last: at };
             let mut rises = earlier.get(&thread.thread_id).copied().unwrap_or(first);
             let has_risen = std::mem::replace(&mut rises.time, thread.time) < thread.time;
             let since = at.saturating_sub(rises.last);
@@ -52,10 +48,7 @@ impl OnlineVcpus {
             }
             self.doubtful.insert(thread.thread_id, rises);
         }
-        self.doubtful
-            .values()
-            .filter(|rises| rises.count < RISES)
-            .count() as u32
+        self.doubtful.values().filter(|rises| rises.count < RISES).count() as u32
     }
 }
 
@@ -68,12 +61,7 @@ mod tests {
         let mut vcpus = OnlineVcpus::default();
         let read = |second| {
             let time = Duration::from_micros(micros(second));
-            let thread = VcpuThread {
-                index: 1,
-                thread_id: 7,
-                time,
-                waited: None,
-            };
+            let thread = VcpuThread { index: 1, thread_id: 7, time, waited: None };
             vcpus.count_offline(Duration::from_secs(second), &[thread]) == 1
         };
         (0..300).map(read).collect()

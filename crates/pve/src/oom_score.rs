@@ -42,11 +42,8 @@ fn set_once(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::
             (pids, OF_CONTAINER.0, "oom_adj", OF_CONTAINER.1)
         }
     };
-    let (from, file, value) = if is_raised {
-        ("0", file, value)
-    } else {
-        (raised, "oom_score_adj", "0")
-    };
+    let (from, file, value) =
+        if is_raised { ("0", file, value) } else { (raised, "oom_score_adj", "0") };
     for pid in pids {
         let process = layout.proc().join(pid.to_string());
         // A process can end at any time.

@@ -13,8 +13,7 @@ pub(crate) fn version(layout: &Layout, package: &str) -> Option<[u32; 3]> {
             Some(("Package", name)) => is_package = name == package,
             Some(("Version", text)) if is_package => {
                 version.extend(
-                    text.split(['.', '-', '+', '~'])
-                        .map_while(|it| it.parse::<u32>().ok()),
+                    text.split(['.', '-', '+', '~']).map_while(|it| it.parse::<u32>().ok()),
                 );
                 return ControlFlow::Break(());
             }

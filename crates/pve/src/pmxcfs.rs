@@ -119,9 +119,7 @@ pub fn read_renamed(layout: &Layout, path: &Path) -> Result<Option<String>, Pmxc
         let other = entry.file_name().into_encoded_bytes();
         other.starts_with(name) || other.starts_with(b".fuse_hidden")
     };
-    let entries = path
-        .parent()
-        .and_then(|directory| directory.read_dir().ok());
+    let entries = path.parent().and_then(|directory| directory.read_dir().ok());
     if entries.into_iter().flatten().flatten().any(is_trace) {
         return read_settled(layout, path);
     }
@@ -206,29 +204,17 @@ pub fn replace(layout: &Layout, path: &Path, bytes: &[u8]) -> Result<(), PmxcfsE
         rest.file_name().is_some() && rest.components().all(|c| matches!(c, Component::Normal(_)))
     });
     let (Some(directory), true) = (path.parent(), inside) else {
-        return Err(PmxcfsError::Outside {
-            path: path.to_owned(),
-        });
+        return Err(PmxcfsError::Outside { path: path.to_owned() });
     };
     if bytes.len() as u64 > FILE_MAX {
-        return Err(PmxcfsError::TooLarge {
-            path: path.to_owned(),
-            size: bytes.len(),
-        });
+        return Err(PmxcfsError::TooLarge { path: path.to_owned(), size: bytes.len() });
     }
     check_mounted(layout)?;
     // pmxcfs sets the permissions by the path and refuses `chmod`. It stores each write itself.
-    let how = WriteOptions {
-        mode: None,
-        to_disk: false,
-        replace: true,
-    };
+    let how = WriteOptions { mode: None, to_disk: false, replace: true };
     fs::create_dir_all(directory)
         .and_then(|()| write_atomic_via(&temporary_name(path), path, bytes, how))
-        .map_err(|error| PmxcfsError::Write {
-            path: path.to_owned(),
-            error,
-        })
+        .map_err(|error| PmxcfsError::Write { path: path.to_owned(), error })
 }
 
 /// A name that no other writer uses: the form of Proxmox VE (File.pm: file_set_contents), and a number for parallel

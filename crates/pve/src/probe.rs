@@ -11,10 +11,7 @@ use vm_autoscale_host::paths::Layout;
 const CHECK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Whether /etc/pve does not hang for longer than `limit`. Blocks the thread.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "only commands call this, outside of a runtime"
-)]
+#[allow(clippy::disallowed_methods, reason = "only commands call this, outside of a runtime")]
 pub fn answers_within(layout: &Layout, limit: Duration) -> bool {
     let tried = Command::new("/bin/cat")
         .args([layout.version(), layout.members()])

@@ -44,11 +44,7 @@ impl VcpuFiles {
     pub fn read(&mut self) -> Option<Vec<VcpuThread>> {
         let now = |(thread, file): &mut (VcpuThread, CounterFile)| {
             let (time, waited) = file.read(parse_schedstat).ok()??;
-            Some(VcpuThread {
-                time,
-                waited: Some(waited),
-                ..*thread
-            })
+            Some(VcpuThread { time, waited: Some(waited), ..*thread })
         };
         let threads: Vec<VcpuThread> = self.0.iter_mut().map(now).collect::<Option<_>>()?;
         (!threads.is_empty()).then_some(threads)
@@ -141,13 +137,8 @@ impl QemuProcess {
     /// only one of them; zero if the kernel does not count it (kernel: Documentation/filesystems/proc.rst:
     /// ksm_merging_pages).
     pub fn ksm_merged_memory(&self) -> Mib {
-        let path = self
-            .proc
-            .join(self.pid.to_string())
-            .join("ksm_merging_pages");
-        let pages = read_counters(&path)
-            .ok()
-            .and_then(|text| text.trim().parse::<u64>().ok());
+        let path = self.proc.join(self.pid.to_string()).join("ksm_merging_pages");
+        let pages = read_counters(&path).ok().and_then(|text| text.trim().parse::<u64>().ok());
         Mib::from_bytes(pages.unwrap_or(0).saturating_mul(procfs::page_size()))
     }
 
@@ -166,10 +157,7 @@ impl QemuProcess {
     /// is omitted.
     pub fn vcpu_threads(&self) -> Result<Vec<VcpuThread>, ReadError> {
         let tasks = self.proc.join(self.pid.to_string()).join("task");
-        let io_error = |error| ReadError::Io {
-            path: tasks.clone(),
-            error,
-        };
+        let io_error = |error| ReadError::Io { path: tasks.clone(), error };
         let mut threads = Vec::new();
         for entry in std::fs::read_dir(&tasks).map_err(io_error)? {
             let directory = entry.map_err(io_error)?.path();
@@ -214,12 +202,7 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
         Some((time, waited)) => (time, Some(waited)),
         None => (ticks(Stat::read(&directory.join("stat"))?.used), None),
     };
-    Ok(Some(VcpuThread {
-        index,
-        thread_id,
-        time,
-        waited,
-    }))
+    Ok(Some(VcpuThread { index, thread_id, time, waited }))
 }
 
 /// The time for which a thread ran, and the time for which it was ready to run but had no CPU: the first two numbers of
@@ -233,9 +216,7 @@ fn parse_schedstat(text: &str) -> Option<(Duration, Duration)> {
 
 /// Whether a command line belongs to the QEMU process of `vm`.
 fn is_qemu_of(cmdline: &[u8], layout: &Layout, vm: VmId) -> bool {
-    let mut words = cmdline
-        .split(|byte| *byte == 0)
-        .map(String::from_utf8_lossy);
+    let mut words = cmdline.split(|byte| *byte == 0).map(String::from_utf8_lossy);
     let program = words.next().unwrap_or_default();
     let name = program.rsplit('/').next().unwrap_or_default();
     if !name.ends_with("kvm") && !name.starts_with("qemu-system-") {

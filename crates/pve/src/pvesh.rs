@@ -55,10 +55,7 @@ impl GuestResources {
 
 impl Pvesh {
     pub fn new(layout: &Layout, limits: CommandLimits) -> Self {
-        Self {
-            program: layout.pvesh(),
-            limits,
-        }
+        Self { program: layout.pvesh(), limits }
     }
 
     /// Reads all guests of the cluster: `pvesh get /cluster/resources --type vm`.
@@ -66,14 +63,7 @@ impl Pvesh {
     /// # Errors
     /// When the command fails, or its output is not a list. A guest that cannot be parsed is omitted.
     pub async fn cluster_resources(&self) -> Result<Vec<GuestResources>, CommandError> {
-        let args = [
-            "get",
-            "/cluster/resources",
-            "--type",
-            "vm",
-            "--output-format",
-            "json",
-        ];
+        let args = ["get", "/cluster/resources", "--type", "vm", "--output-format", "json"];
         let guests: Vec<serde_json::Value> = self.get(&args).await?;
         Ok(readable(guests))
     }
@@ -143,9 +133,7 @@ pub(super) fn fraction<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>
         return Ok(None);
     };
     let number = scalar.number();
-    number
-        .map(Some)
-        .ok_or_else(|| serde::de::Error::custom("expected a number, 0 or more"))
+    number.map(Some).ok_or_else(|| serde::de::Error::custom("expected a number, 0 or more"))
 }
 
 fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
@@ -178,11 +166,7 @@ mod tests {
 
     macro_rules! recording {
         ($name:literal) => {
-            parse(include_str!(concat!(
-                "../../../tests/data/recordings/",
-                $name
-            )))
-            .unwrap()
+            parse(include_str!(concat!("../../../tests/data/recordings/", $name))).unwrap()
         };
     }
 
@@ -200,10 +184,7 @@ mod tests {
     #[test]
     fn the_first_sample_of_a_running_vm_is_unknown_and_not_idleness() {
         let guests = recording!("samples-base/cluster-resources-vm.json");
-        assert_eq!(
-            (guests[0].status.as_str(), guests[0].cpu),
-            ("running", Some(0.0))
-        );
+        assert_eq!((guests[0].status.as_str(), guests[0].cpu), ("running", Some(0.0)));
         assert_eq!(guests[0].cpu_used(), None);
     }
 
@@ -221,10 +202,7 @@ mod tests {
             format!(r#"[{{"vmid":101,"node":"a","type":"lxc","status":"running",{field}}}]"#)
         };
         let read = |field: &str| parse(&entry(field));
-        assert_eq!(
-            read(r#""maxcpu":"2","new":{"x":[]}"#).unwrap()[0].maxcpu,
-            Some(2.0)
-        );
+        assert_eq!(read(r#""maxcpu":"2","new":{"x":[]}"#).unwrap()[0].maxcpu, Some(2.0));
         assert_eq!(read(r#""maxcpu":1.5"#).unwrap()[0].maxcpu, Some(1.5));
         assert_eq!(read(r#""mem":null"#).unwrap()[0].mem, None);
         for bad in [r#""cpu":"NaN""#, r#""mem":-1"#, r#""mem":[]"#] {
@@ -249,10 +227,7 @@ mod tests {
         std::os::unix::fs::symlink("/bin/echo", layout.pvesh()).unwrap();
         let pvesh = Pvesh::new(&layout, CommandLimits::default());
         let error = pvesh.cluster_resources().await.unwrap_err();
-        assert_eq!(
-            error.command,
-            "pvesh get /cluster/resources --type vm --output-format json"
-        );
+        assert_eq!(error.command, "pvesh get /cluster/resources --type vm --output-format json");
         assert!(matches!(error.cause, Cause::BadOutput(_)), "{error}");
     }
 }

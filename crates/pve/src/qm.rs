@@ -58,19 +58,11 @@ pub struct Qm {
 
 impl Qm {
     pub fn new(layout: &Layout, limits: CommandLimits) -> Self {
-        Self {
-            program: layout.qm(),
-            limits,
-            running: CommandMarkers::new(layout),
-        }
+        Self { program: layout.qm(), limits, running: CommandMarkers::new(layout) }
     }
 
     pub fn for_containers(layout: &Layout, limits: CommandLimits) -> Self {
-        Self {
-            program: layout.pct(),
-            limits,
-            running: CommandMarkers::new(layout),
-        }
+        Self { program: layout.pct(), limits, running: CommandMarkers::new(layout) }
     }
 
     /// Sets options of a guest in one call: `qm set 101 --shares 0 --balloon 1024`. If the call fails, some of the
@@ -107,11 +99,7 @@ impl Qm {
         options: &[(&str, String)],
         stop: impl Future<Output = ()>,
     ) -> Result<QmOutput, CommandError> {
-        let tries = Tries {
-            most: 2,
-            waits_for_lock: false,
-            ..Tries::new(&self.limits)
-        };
+        let tries = Tries { most: 2, waits_for_lock: false, ..Tries::new(&self.limits) };
         self.run(vm, options, tries, stop).await
     }
 
@@ -128,11 +116,7 @@ impl Qm {
             text.starts_with("lxc.")
                 && (text.contains(" is deprecated") || text.contains(" was renamed to "))
         };
-        Ok(done
-            .stderr
-            .lines()
-            .filter_map(complaint)
-            .find(|text| !is_kept(text)))
+        Ok(done.stderr.lines().filter_map(complaint).find(|text| !is_kept(text)))
     }
 
     /// The guests on which a `qm` or `pct` of this or an earlier process still runs. These commands can outlast
@@ -169,9 +153,7 @@ impl Qm {
         loop {
             let mut args = vec!["set".to_owned(), vm.to_string()];
             args.extend(
-                options
-                    .iter()
-                    .flat_map(|(option, value)| [format!("--{option}"), value.clone()]),
+                options.iter().flat_map(|(option, value)| [format!("--{option}"), value.clone()]),
             );
             let marker = self.running.marker(vm);
             let done =
@@ -263,12 +245,7 @@ struct Tries {
 
 impl Tries {
     fn new(limits: &CommandLimits) -> Self {
-        Self {
-            made: 1,
-            most: limits.attempts,
-            pause: limits.first_pause,
-            waits_for_lock: true,
-        }
+        Self { made: 1, most: limits.attempts, pause: limits.first_pause, waits_for_lock: true }
     }
 
     /// The pause before the next attempt; `None` if a retry cannot help, or no attempt is left.

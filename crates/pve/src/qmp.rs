@@ -90,10 +90,7 @@ pub async fn query_guest_memory(socket: &Path) -> Result<Answers, QmpError> {
 
 /// Switches QEMU's polling of the statistics on, which an agent that was killed during a visit can have left off.
 pub async fn resume_polling(socket: &Path) -> Result<(), QmpError> {
-    let questions = Questions {
-        polling: Polling::TurnOn,
-        ..Questions::default()
-    };
+    let questions = Questions { polling: Polling::TurnOn, ..Questions::default() };
     query_guest_memory_with(questions, socket).await.map(drop)
 }
 
@@ -103,10 +100,7 @@ pub async fn query_guest_memory_with(
     socket: &Path,
 ) -> Result<Answers, QmpError> {
     let visit = |limit| query_monitor_for(questions, socket, limit);
-    until_whole(visit, |answers| {
-        answers.as_ref().is_ok_and(|it| !it.are_cut_off())
-    })
-    .await
+    until_whole(visit, |answers| answers.as_ref().is_ok_and(|it| !it.are_cut_off())).await
 }
 
 /// Sends `questions` to the QEMU at `socket`. Each connection ends within `limit` (usually [`BORROW`]). A slow QEMU gets

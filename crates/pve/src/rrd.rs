@@ -87,8 +87,7 @@ impl Pvesh {
         guest: (GuestKind, VmId),
         timeframe: Timeframe,
     ) -> Result<Vec<RrdPoint>, CommandError> {
-        self.points(node, guest, timeframe, Consolidation::Average)
-            .await
+        self.points(node, guest, timeframe, Consolidation::Average).await
     }
 
     async fn points(
@@ -122,13 +121,8 @@ mod tests {
         let text = r#"[{"time":60},{"time":120,"cpu":0,"maxcpu":4,"mem":0},
             {"time":180,"cpu":0.25,"maxcpu":"4","mem":1073741824.5,"new":{}}]"#;
         let points: Vec<RrdPoint> = serde_json::from_str(text).unwrap();
-        let seen: Vec<_> = points
-            .iter()
-            .map(|p| (p.cores(), p.mebibytes().map(f64::round)))
-            .collect();
-        assert_eq!(
-            seen,
-            [(None, None), (None, None), (Some(1.0), Some(1024.0))]
-        );
+        let seen: Vec<_> =
+            points.iter().map(|p| (p.cores(), p.mebibytes().map(f64::round))).collect();
+        assert_eq!(seen, [(None, None), (None, None), (Some(1.0), Some(1024.0))]);
     }
 }

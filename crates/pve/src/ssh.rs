@@ -77,18 +77,12 @@ pub enum Progress {
 
 impl NoAnswer {
     pub fn not_run(why: impl AsRef<str>) -> Self {
-        Self {
-            why: sanitize(why.as_ref(), WHY_MAX),
-            progress: Progress::NotRun,
-        }
+        Self { why: sanitize(why.as_ref(), WHY_MAX), progress: Progress::NotRun }
     }
 
     /// The command was sent, and its end is unknown.
     pub fn lost(why: impl AsRef<str>) -> Self {
-        Self {
-            progress: Progress::MayHaveRun,
-            ..Self::not_run(why)
-        }
+        Self { progress: Progress::MayHaveRun, ..Self::not_run(why) }
     }
 }
 
@@ -127,10 +121,7 @@ pub async fn ask_nodes_within<T: DeserializeOwned>(
     show: fn(String),
 ) -> Vec<(NodeName, Result<T, String>)> {
     let words = ["--output-format", "json"].iter().chain(words);
-    let request = Request {
-        words: words.map(|word| (*word).to_owned()).collect(),
-        columns: None,
-    };
+    let request = Request { words: words.map(|word| (*word).to_owned()).collect(), columns: None };
     let start = |(node, member): (NodeName, Member)| {
         let (layout, name, request) = (layout.clone(), node.clone(), request.clone());
         let run = async move {
@@ -164,10 +155,7 @@ pub async fn wait_for<T>(
         }
         (left, pause) = (left.saturating_sub(pause), SHOWN_AFTER.1);
         if !left.is_zero() {
-            show(format!(
-                "waiting for node {node}, for at most {} s more",
-                left.as_secs()
-            ));
+            show(format!("waiting for node {node}, for at most {} s more", left.as_secs()));
         }
     }
 }
@@ -235,16 +223,8 @@ fn ssh_arguments(
         options.push("GlobalKnownHostsFile=none".to_owned());
     }
     let mut args = vec!["-e".to_owned(), "none".to_owned()];
-    args.extend(
-        options
-            .into_iter()
-            .flat_map(|option| ["-o".to_owned(), option]),
-    );
-    args.extend([
-        format!("root@{address}"),
-        PROGRAM.to_owned(),
-        RELAYED.to_owned(),
-    ]);
+    args.extend(options.into_iter().flat_map(|option| ["-o".to_owned(), option]));
+    args.extend([format!("root@{address}"), PROGRAM.to_owned(), RELAYED.to_owned()]);
     Ok(args)
 }
 
@@ -254,11 +234,7 @@ fn answer(done: CommandOutput, within: Duration) -> Result<RemoteOutput, NoAnswe
         .map(|text| text.split_once(BEGIN).map_or(text.as_str(), |(_, own)| own));
     Err(match done.ended {
         Termination::Exited(code @ (0 | 1 | 3)) => {
-            return Ok(RemoteOutput {
-                code,
-                stdout: stdout.to_owned(),
-                stderr: stderr.to_owned(),
-            });
+            return Ok(RemoteOutput { code, stdout: stdout.to_owned(), stderr: stderr.to_owned() });
         }
         Termination::Exited(USAGE) => {
             NoAnswer::not_run("its vm-autoscale does not know this command; upgrade it")
@@ -294,10 +270,7 @@ mod tests {
     #[test]
     fn the_login_has_the_options_of_proxmox_ve_and_no_word_of_the_user() {
         let root = tempfile::tempdir().unwrap();
-        let member = Member {
-            online: 1,
-            ip: Some("192.0.2.2".to_owned()),
-        };
+        let member = Member { online: 1, ip: Some("192.0.2.2".to_owned()) };
         let login = ssh_arguments(&Layout::new(root.path()), &"pve2".parse().unwrap(), &member);
         assert_eq!(
             login.unwrap().join(" "),
@@ -337,12 +310,7 @@ mod tests {
             (Termination::Exited(127), "", "", Progress::NotRun),
             (Termination::Exited(2), BEGIN, "", Progress::NotRun),
             (Termination::Exited(255), "", reset, Progress::MayHaveRun),
-            (
-                Termination::Exited(255),
-                BEGIN,
-                refused,
-                Progress::MayHaveRun,
-            ),
+            (Termination::Exited(255), BEGIN, refused, Progress::MayHaveRun),
             (Termination::TimedOut, "", "", Progress::MayHaveRun),
         ] {
             let none = ended(end, stdout, stderr).unwrap_err();

@@ -20,9 +20,8 @@ pub(super) const CPU_HOTPLUG_SINCE: (u32, u32) = (2, 7);
 pub(super) const VCPUS_MAX: u32 = 255;
 /// The 32-bit CPU models. They have at most 36 address bits, too few for the `maxmem` that Proxmox VE passes (QEMU:
 /// hw/i386/pc.c: pc_memory_init, "phys-bits too low").
-const MODELS_OF_32_BITS: [&str; 9] = [
-    "486", "athlon", "coreduo", "kvm32", "pentium", "pentium2", "pentium3", "qemu32", "n270",
-];
+const MODELS_OF_32_BITS: [&str; 9] =
+    ["486", "athlon", "coreduo", "kvm32", "pentium", "pentium2", "pentium3", "qemu32", "n270"];
 
 /// The properties of a node that matter for the start of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,10 +35,7 @@ impl StartNode {
     /// This node. Blocks.
     pub fn read(layout: &Layout) -> Self {
         let times = CpuTimes::read(&layout.proc()).ok();
-        Self {
-            cpus: times.map(|times| times.cpus().floor()),
-            limits: DimmLimits::read(layout),
-        }
+        Self { cpus: times.map(|times| times.cpus().floor()), limits: DimmLimits::read(layout) }
     }
 }
 
@@ -76,10 +72,7 @@ type Rule = fn(&VmConfig, StartNode) -> Option<Obstacle>;
 
 /// The rules about the vCPUs, with their sources.
 const CPU_RULES: [(&str, Rule); 5] = [
-    (
-        "CPUConfig.pm: print_cpu_device; QEMU: x86_cpu_pre_plug",
-        devices_in_slots,
-    ),
+    ("CPUConfig.pm: print_cpu_device; QEMU: x86_cpu_pre_plug", devices_in_slots),
     ("QemuServer.pm:3383; QEMU: smp_parse", cpu_count),
     ("CPUConfig.pm:675; QemuServer.pm:3385", cpu_hotplug),
     ("QemuServer.pm:3852 and after: args come last", cpu_args),
@@ -91,10 +84,7 @@ const MEMORY_RULES: [(&str, Rule); 9] = [
     ("Memory.pm: config; QEMU: hw/core/numa.c", numa),
     ("Memory.pm: config, foreach_dimm", ladder),
     ("QemuServer.pm:1458; QEMU: hw/mem/memory-device.c", vhost),
-    (
-        "QemuServer.pm: config_to_command: args come last",
-        memory_args,
-    ),
+    ("QemuServer.pm: config_to_command: args come last", memory_args),
     ("QEMU: hw/i386/pc.c: pc_memory_init", cpu_model),
     ("Memory.pm: hugepages_allocate", huge_pages),
     ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential_dimms),
@@ -124,21 +114,15 @@ pub(super) fn obstacles_of(
 /// A node that refuses only what all nodes refuse. For unknown address bits few would be assumed.
 pub const ANY_NODE: StartNode = StartNode {
     cpus: None,
-    limits: DimmLimits {
-        address_bits: Some(u64::BITS),
-        vhost_regions: None,
-        is_arm: false,
-    },
+    limits: DimmLimits { address_bits: Some(u64::BITS), vhost_regions: None, is_arm: false },
 };
 
 /// The reason why no node starts `config`, if there is one.
 pub fn refusal(config: &VmConfig) -> Option<String> {
-    obstacles(config, ANY_NODE)
-        .into_iter()
-        .find_map(|obstacle| match obstacle {
-            Obstacle::Refused { why } => Some(why),
-            Obstacle::Unknown { .. } | Obstacle::Condition { .. } => None,
-        })
+    obstacles(config, ANY_NODE).into_iter().find_map(|obstacle| match obstacle {
+        Obstacle::Refused { why } => Some(why),
+        Obstacle::Unknown { .. } | Obstacle::Condition { .. } => None,
+    })
 }
 
 fn refused(why: impl Into<String>) -> Option<Obstacle> {
@@ -159,15 +143,10 @@ fn plugs(config: &VmConfig, feature: Hotplug) -> bool {
 
 fn cpu_count(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     let most = config.all_cores();
-    let slots = config
-        .vcpu_slots
-        .filter(|_| !config.has_broken_args)
-        .map(VcpuSlots::count);
+    let slots = config.vcpu_slots.filter(|_| !config.has_broken_args).map(VcpuSlots::count);
     match slots {
         Some(slots) if config.plugged_vcpus() > slots || config.numa && most > slots => {
-            return refused(format!(
-                "it has more cores than the {slots} vCPU slots in args"
-            ));
+            return refused(format!("it has more cores than the {slots} vCPU slots in args"));
         }
         None if config.plugged_vcpus() > most => {
             return refused(format!("vcpus is more than sockets × cores ({most})"));
@@ -196,11 +175,7 @@ fn cpu_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     }
     if !config.is_x86(node.limits) {
         let why = CapabilityCause::VcpusNeedX86.to_string();
-        return if config.plugged_vcpus() > 1 {
-            refused(why)
-        } else {
-            unknown(why)
-        };
+        return if config.plugged_vcpus() > 1 { refused(why) } else { unknown(why) };
     }
     match config.machine_version() {
         Some(version) if version < CPU_HOTPLUG_SINCE => {
@@ -224,11 +199,7 @@ fn cpu_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
 fn devices_in_slots(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     let slots = config.vcpu_slots?;
     let vcpus = config.vcpus.unwrap_or(config.all_cores());
-    let last_fitting = if slots.filling == Filling::All {
-        1
-    } else {
-        config.cores
-    };
+    let last_fitting = if slots.filling == Filling::All { 1 } else { config.cores };
     (plugs(config, Hotplug::Cpu) && vcpus > last_fitting)
         .then_some("`cpu` in hotplug does not go with the vCPU slots in args")
         .and_then(refused)
@@ -238,9 +209,7 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     // Memory hotplug needs NUMA, whose nodes list the CPUs of the configuration, not those of `-smp`.
     let option = memory_argument(config).or(config.args.first_of(&["smp"]));
     let option = option.filter(|_| plugs(config, Hotplug::Memory))?;
-    unknown(format!(
-        "args sets -{option}, which may be incompatible with memory hotplug"
-    ))
+    unknown(format!("args sets -{option}, which may be incompatible with memory hotplug"))
 }
 
 /// Whether neither the CPU nor `args` can prevent a start with `memory` in place of the configured size. QEMU refuses memory
@@ -258,9 +227,7 @@ pub fn can_start_larger(config: &VmConfig, memory: Mib, node: StartNode) -> bool
 /// Whether the VM has a 32-bit CPU model.
 pub(crate) fn has_narrow_model(config: &VmConfig) -> bool {
     let of_args = config.args.options().filter(|option| option.name == "cpu");
-    let of_args = of_args
-        .filter_map(|option| option.value.split(',').next())
-        .last();
+    let of_args = of_args.filter_map(|option| option.value.split(',').next()).last();
     let model = of_args.or(config.cpu_model.as_deref());
     model.is_some_and(|model| MODELS_OF_32_BITS.contains(&model))
 }
@@ -268,10 +235,7 @@ pub(crate) fn has_narrow_model(config: &VmConfig) -> bool {
 /// The first option of `args` that can change the size, the layout or the address bits of the memory.
 fn memory_argument(config: &VmConfig) -> Option<&'static str> {
     let names = ["m", "numa", "readconfig", "cpu", "machine", "M"];
-    let backend = config
-        .args
-        .has("object", "memory-backend")
-        .then_some("object");
+    let backend = config.args.has("object", "memory-backend").then_some("object");
     config.args.first_of(&names).or(backend)
 }
 
@@ -335,12 +299,7 @@ fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
         config.memory
     };
     (!boot.0.is_multiple_of(u64::from(config.sockets.max(1))))
-        .then(|| {
-            format!(
-                "{boot} cannot be split evenly among {} sockets",
-                config.sockets
-            )
-        })
+        .then(|| format!("{boot} cannot be split evenly among {} sockets", config.sockets))
         .and_then(refused)
 }
 
@@ -367,10 +326,9 @@ fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
             "with memory hotplug Proxmox VE does not start a VM of {}; the next size is {size}",
             config.memory
         )),
-        None => refused(format!(
-            "{} is more than the address bits of the CPU allow",
-            config.memory
-        )),
+        None => {
+            refused(format!("{} is more than the address bits of the CPU allow", config.memory))
+        }
     }
 }
 
@@ -405,19 +363,14 @@ fn huge_pages(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
         Hugepages::Any | Hugepages::Mib2 => Mib(2),
     };
     if !config.memory.0.is_multiple_of(size.0) {
-        return refused(format!(
-            "{} is not a multiple of its huge pages",
-            config.memory
-        ));
+        return refused(format!("{} is not a multiple of its huge pages", config.memory));
     }
     let needed = if plugs(config, Hotplug::Memory) {
         format!("{} with DIMMs", config.memory)
     } else {
         config.memory.to_string()
     };
-    condition(format!(
-        "each NUMA node of the host needs enough free huge pages for {needed}"
-    ))
+    condition(format!("each NUMA node of the host needs enough free huge pages for {needed}"))
 }
 
 fn confidential_vcpus(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
@@ -442,19 +395,12 @@ mod tests {
 
     const NODE: StartNode = StartNode {
         cpus: Some(6),
-        limits: DimmLimits {
-            address_bits: Some(46),
-            vhost_regions: Some(64),
-            is_arm: false,
-        },
+        limits: DimmLimits { address_bits: Some(46), vhost_regions: Some(64), is_arm: false },
     };
 
     fn against(config: &str) -> Vec<String> {
         let found = obstacles(&VmConfig::parse(config), NODE);
-        found
-            .iter()
-            .map(|obstacle| obstacle.why().to_owned())
-            .collect()
+        found.iter().map(|obstacle| obstacle.why().to_owned()).collect()
     }
 
     #[test]
@@ -479,46 +425,22 @@ mod tests {
             ("cores: 2\nvcpus: 3\n", "more than sockets"),
             ("hotplug: cpu\nargs: -cpu host,kvm=off\n", "-cpu"),
             ("hotplug: cpu\nargs: --smp=4\n", "-smp"),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 2048\nargs: -smp 4\n",
-                "-smp",
-            ),
+            ("hotplug: memory\nnuma: 1\nmemory: 2048\nargs: -smp 4\n", "-smp"),
             ("hotplug: memory\nmemory: 2048\n", "numa: 1"),
             ("hotplug: memory\nnuma: 1\nmemory: 2100\n", "next size"),
             ("hotplug: memory\nnuma: 1\nmemory: 512\n", "next size"),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 1048576\n",
-                "address bits",
-            ),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 2048\nnuma0: cpus=0,memory=2048\n",
-                "numa0",
-            ),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 2048\nvirtiofs0: x\n",
-                "virtiofs",
-            ),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 2048\nsockets: 3\n",
-                "evenly",
-            ),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 2048\ncpu: kvm32\n",
-                "kvm32",
-            ),
-            (
-                "hotplug: memory\nnuma: 1\nmemory: 2048\ncpu: custom-x\n",
-                "custom CPU model",
-            ),
+            ("hotplug: memory\nnuma: 1\nmemory: 1048576\n", "address bits"),
+            ("hotplug: memory\nnuma: 1\nmemory: 2048\nnuma0: cpus=0,memory=2048\n", "numa0"),
+            ("hotplug: memory\nnuma: 1\nmemory: 2048\nvirtiofs0: x\n", "virtiofs"),
+            ("hotplug: memory\nnuma: 1\nmemory: 2048\nsockets: 3\n", "evenly"),
+            ("hotplug: memory\nnuma: 1\nmemory: 2048\ncpu: kvm32\n", "kvm32"),
+            ("hotplug: memory\nnuma: 1\nmemory: 2048\ncpu: custom-x\n", "custom CPU model"),
             ("hugepages: 2\nmemory: 2048\n", "numa: 1"),
             ("hotplug: cpu\namd-sev: type=std\n", "encrypted"),
             ("hotplug: cpu\nmachine: pc-i440fx-2.6\n", "before 2.7"),
         ] {
             let found = against(config);
-            assert!(
-                found.iter().any(|why| why.contains(part)),
-                "{config}: {found:?}"
-            );
+            assert!(found.iter().any(|why| why.contains(part)), "{config}: {found:?}");
         }
     }
 
@@ -529,21 +451,12 @@ mod tests {
                 "hotplug: memory\nnuma: 1\nnet0: virtio,bridge=vmbr0\nmemory: {}\n",
                 Mib::gib(gib).0
             );
-            let limits = DimmLimits {
-                vhost_regions,
-                ..NODE.limits
-            };
+            let limits = DimmLimits { vhost_regions, ..NODE.limits };
             obstacles(&VmConfig::parse(&text), StartNode { limits, ..NODE })
         };
         assert_eq!(found(41, Some(64)), []);
-        assert!(matches!(
-            found(42, Some(64))[..],
-            [Obstacle::Unknown { .. }]
-        ));
-        assert!(matches!(
-            found(49, Some(64))[..],
-            [Obstacle::Refused { .. }]
-        ));
+        assert!(matches!(found(42, Some(64))[..], [Obstacle::Unknown { .. }]));
+        assert!(matches!(found(49, Some(64))[..], [Obstacle::Refused { .. }]));
         assert!(matches!(found(65, None)[..], [Obstacle::Unknown { .. }]));
         assert_eq!(found(65, Some(509)), []);
     }
@@ -554,11 +467,7 @@ mod tests {
             |mib: u64| VmConfig::parse(&format!("hotplug: memory\nnuma: 1\nmemory: {mib}\n"));
         assert_eq!(refusal(&config(66_560)), None);
         assert!(refusal(&config(65_536)).unwrap().contains("next size"));
-        assert!(
-            refusal(&config(1_033_216))
-                .unwrap()
-                .contains("address bits")
-        );
+        assert!(refusal(&config(1_033_216)).unwrap().contains("address bits"));
     }
 
     #[test]
@@ -577,20 +486,10 @@ mod tests {
     fn unknown_properties_of_the_node_are_obstacles_to_a_start() {
         let blind = StartNode {
             cpus: None,
-            limits: DimmLimits {
-                address_bits: None,
-                vhost_regions: None,
-                is_arm: false,
-            },
+            limits: DimmLimits { address_bits: None, vhost_regions: None, is_arm: false },
         };
         let config = VmConfig::parse("hotplug: memory\nnuma: 1\nmemory: 2048\n");
         let unknown = |o: &Obstacle| matches!(o, Obstacle::Unknown { .. });
-        assert_eq!(
-            obstacles(&config, blind)
-                .iter()
-                .filter(|o| unknown(o))
-                .count(),
-            2
-        );
+        assert_eq!(obstacles(&config, blind).iter().filter(|o| unknown(o)).count(), 2);
     }
 }

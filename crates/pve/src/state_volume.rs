@@ -100,10 +100,7 @@ impl StateVolume {
     /// The space for the save of the VM with this `growth`.
     pub fn space_for(&self, growth: Mib) -> Space {
         let memory = self.memory + growth;
-        Space {
-            size: Mib(3 * memory.0) + DEVICES,
-            live: Mib(2 * memory.0),
-        }
+        Space { size: Mib(3 * memory.0) + DEVICES, live: Mib(2 * memory.0) }
     }
 
     /// Gives the volume at least `size`. QEMU must not have opened it yet.
@@ -149,10 +146,7 @@ mod tests {
         );
         assert_eq!(find(&format!("lock: backup\n{sections}")), None);
         let without_ram = "[plain]\nsnapstate: prepare\nsnaptime: 1001\n";
-        assert_eq!(
-            find(&format!("lock: snapshot\n{sections}{without_ram}")),
-            None
-        );
+        assert_eq!(find(&format!("lock: snapshot\n{sections}{without_ram}")), None);
     }
 
     #[test]

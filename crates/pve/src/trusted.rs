@@ -51,10 +51,7 @@ fn protected_path(path: &Path) -> Result<PathBuf, String> {
             ));
         }
         if meta.uid() != 0 && meta.uid() != own {
-            return Err(format!(
-                "{} belongs to a user other than root",
-                path.display()
-            ));
+            return Err(format!("{} belongs to a user other than root", path.display()));
         }
     }
     Ok(real)
@@ -142,13 +139,7 @@ mod tests {
         for name in ["missing", "missing/script", "directory", "pipe", "loop"] {
             assert!(check(at(name).to_str().unwrap()).is_err(), "{name}");
         }
-        for arg in [
-            "",
-            "tmp",
-            "/dev/null",
-            "/etc/missing/script",
-            "https://example.com/a",
-        ] {
+        for arg in ["", "tmp", "/dev/null", "/etc/missing/script", "https://example.com/a"] {
             assert!(check(arg).is_ok(), "{arg}");
         }
     }

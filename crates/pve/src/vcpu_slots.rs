@@ -85,15 +85,10 @@ pub fn conflict(config: &VmConfig, filling: Filling) -> Option<Conflict> {
     let plugs = filling == Filling::Configured;
     let is_linux = config.is_linux() || config.has_unknown_system();
     let hides_kvm = config.hides_kvm || config.args.has("cpu", "kvm=off");
-    let is_old = config
-        .machine_version()
-        .is_some_and(|version| version < CPU_HOTPLUG_SINCE);
+    let is_old = config.machine_version().is_some_and(|version| version < CPU_HOTPLUG_SINCE);
     let lacks_hotplug = config.lacks_acpi || config.confidential || is_old;
     let options = [
-        (
-            !config.is_x86(DimmLimits::default()),
-            Conflict::Architecture,
-        ),
+        (!config.is_x86(DimmLimits::default()), Conflict::Architecture),
         (plugs && !is_linux, Conflict::System),
         (plugs && hides_kvm, Conflict::HiddenKvm),
         (plugs && lacks_hotplug, Conflict::NoHotplug),
@@ -102,9 +97,7 @@ pub fn conflict(config: &VmConfig, filling: Filling) -> Option<Conflict> {
         (config.has_broken_args, Conflict::BrokenArgs),
         (config.hotplug.contains(&Hotplug::Cpu), Conflict::CpuHotplug),
     ];
-    options
-        .into_iter()
-        .find_map(|(has, conflict)| has.then_some(conflict))
+    options.into_iter().find_map(|(has, conflict)| has.then_some(conflict))
 }
 
 impl VcpuSlots {
@@ -156,11 +149,7 @@ impl VcpuSlots {
             sockets: number(words, "sockets=")?,
             cores: number(words, "cores=")?,
             size: number(rest, "num_queues=")?,
-            filling: if words.starts_with("cpus=") {
-                Filling::All
-            } else {
-                Filling::Configured
-            },
+            filling: if words.starts_with("cpus=") { Filling::All } else { Filling::Configured },
         };
         Some((slots, crate::args::without(args, &slots.to_string())?))
     }
@@ -169,12 +158,7 @@ impl VcpuSlots {
 impl fmt::Display for VcpuSlots {
     /// The words for `args`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            sockets,
-            cores,
-            size,
-            filling,
-        } = self;
+        let Self { sockets, cores, size, filling } = self;
         let count = self.count();
         f.write_str("-smp ")?;
         if *filling == Filling::All {
@@ -206,31 +190,13 @@ mod tests {
             ("cores: 2", 24, 64, "sockets=1,cores=48,maxcpus=48"),
             ("cores: 2", 4, 8, "sockets=1,cores=8,maxcpus=8"),
             ("cores: 2", 200, 512, "sockets=1,cores=255,maxcpus=255"),
-            (
-                "cores: 3\nsockets: 2",
-                8,
-                16,
-                "sockets=1,cores=16,maxcpus=16",
-            ),
-            (
-                "cores: 3\nsockets: 2\nnuma: 1",
-                8,
-                16,
-                "sockets=6,cores=3,maxcpus=18",
-            ),
-            (
-                "cores: 4\nsockets: 2\nnuma: 1",
-                200,
-                512,
-                "sockets=63,cores=4,maxcpus=252",
-            ),
+            ("cores: 3\nsockets: 2", 8, 16, "sockets=1,cores=16,maxcpus=16"),
+            ("cores: 3\nsockets: 2\nnuma: 1", 8, 16, "sockets=6,cores=3,maxcpus=18"),
+            ("cores: 4\nsockets: 2\nnuma: 1", 200, 512, "sockets=63,cores=4,maxcpus=252"),
         ] {
             assert_eq!(topology(options, most, Filling::Configured, node), expected);
         }
-        assert_eq!(
-            topology("cores: 2", 4, Filling::All, 64),
-            "cpus=4,sockets=1,cores=4,maxcpus=4"
-        );
+        assert_eq!(topology("cores: 2", 4, Filling::All, 64), "cpus=4,sockets=1,cores=4,maxcpus=4");
     }
 
     #[test]
@@ -243,10 +209,7 @@ mod tests {
         ] {
             let config = VmConfig::parse(&format!("cores: 2\nargs: {args}"));
             assert_eq!(config.vcpu_slots.is_some(), has_slots, "{args}");
-            assert_eq!(
-                conflict(&config, Filling::Configured),
-                Some(Conflict::Argument("smp"))
-            );
+            assert_eq!(conflict(&config, Filling::Configured), Some(Conflict::Argument("smp")));
             assert_eq!(config.most_vcpus(), 2);
         }
     }

@@ -46,10 +46,7 @@ pub struct Support {
 
 impl Default for Support {
     fn default() -> Self {
-        Self {
-            address_bits: USUAL_ADDRESS_BITS,
-            may_change_args: true,
-        }
+        Self { address_bits: USUAL_ADDRESS_BITS, may_change_args: true }
     }
 }
 
@@ -110,43 +107,20 @@ pub fn conflict(config: &VmConfig, node: DimmLimits) -> Option<Conflict> {
     let options = [
         (!is_linux || !config.is_x86(node), Conflict::System),
         (config.is_emulated, Conflict::Emulation),
-        (
-            config.virtiofs || args.has("device", "vhost-user-fs"),
-            Conflict::Virtiofs,
-        ),
+        (config.virtiofs || args.has("device", "vhost-user-fs"), Conflict::Virtiofs),
         (config.pinned_because().is_some(), Conflict::Pinned),
-        (
-            config.hotplug.contains(&Hotplug::Memory),
-            Conflict::MemoryHotplug,
-        ),
+        (config.hotplug.contains(&Hotplug::Memory), Conflict::MemoryHotplug),
         (!config.bound_to.is_empty(), Conflict::Bound),
         (config.has_broken_args, Conflict::BrokenArgs),
-        (
-            args.has("device", "bus=pci.2"),
-            Conflict::Argument("bus=pci.2"),
-        ),
-        (
-            args.has("cpu", "phys-bits="),
-            Conflict::Argument("phys-bits"),
-        ),
+        (args.has("device", "bus=pci.2"), Conflict::Argument("bus=pci.2")),
+        (args.has("cpu", "phys-bits="), Conflict::Argument("phys-bits")),
         (args.first_of(&["m"]).is_some(), Conflict::Argument("-m")),
-        (
-            args.first_of(&["numa"]).is_some(),
-            Conflict::Argument("-numa"),
-        ),
-        (
-            args.first_of(&["machine", "M"]).is_some(),
-            Conflict::Argument("-machine"),
-        ),
-        (
-            args.first_of(&["readconfig"]).is_some(),
-            Conflict::Argument("-readconfig"),
-        ),
+        (args.first_of(&["numa"]).is_some(), Conflict::Argument("-numa")),
+        (args.first_of(&["machine", "M"]).is_some(), Conflict::Argument("-machine")),
+        (args.first_of(&["readconfig"]).is_some(), Conflict::Argument("-readconfig")),
         (config.custom_cpu, Conflict::AddressBits),
     ];
-    let first = options
-        .into_iter()
-        .find_map(|(has, conflict)| has.then_some(conflict));
+    let first = options.into_iter().find_map(|(has, conflict)| has.then_some(conflict));
     first.or_else(|| config.virtio_mem?.refusal(config, node))
 }
 
@@ -163,11 +137,7 @@ impl Device {
     /// The device that lets a VM with `config` grow by `growth`, or as far as `node_bits` address bits allow. `memory` can then at least
     /// double. It has the smallest `maxmem` that suffices, so that the VM also starts on a node that is not known yet.
     pub fn for_growth(config: &VmConfig, growth: Mib, node_bits: u32) -> Result<Self, Conflict> {
-        let block = if config.memory < VirtioMem::LARGE_GUEST {
-            BLOCK
-        } else {
-            LARGE_BLOCK
-        };
+        let block = if config.memory < VirtioMem::LARGE_GUEST { BLOCK } else { LARGE_BLOCK };
         let wanted = Mib(growth.0.next_multiple_of(block.0));
         let within = |maxmem: Mib| {
             let left = maxmem.saturating_sub(config.memory + config.memory + HOLE);
@@ -200,10 +170,7 @@ impl Device {
     /// The device without its queues, for a VM whose vCPU slots have their own.
     #[must_use]
     pub fn without_queues(self) -> Self {
-        Self {
-            queues: None,
-            ..self
-        }
+        Self { queues: None, ..self }
     }
 
     fn address(self) -> Mib {
@@ -213,10 +180,7 @@ impl Device {
     /// The reason why QEMU would not start `config` with this device on `node`.
     pub(crate) fn refusal(self, config: &VmConfig, node: DimmLimits) -> Option<Conflict> {
         let bits = address_bits(config, node.address_bits.unwrap_or(u32::MAX));
-        if MAXMEM
-            .iter()
-            .all(|(least, most)| bits < *least || self.maxmem > *most)
-        {
+        if MAXMEM.iter().all(|(least, most)| bits < *least || self.maxmem > *most) {
             return Some(Conflict::AddressBits);
         }
         (config.memory + HOLE > self.address()).then_some(Conflict::Memory)
@@ -225,20 +189,12 @@ impl Device {
     /// Our device in `args`, and the other arguments. A device whose words were edited belongs to the admin.
     pub fn find(args: &str) -> Option<(Self, String)> {
         let number = |before: &str, unit: char| {
-            args.split_once(before)?
-                .1
-                .split_once(unit)?
-                .0
-                .parse::<u32>()
-                .ok()
+            args.split_once(before)?.1.split_once(unit)?.0.parse::<u32>().ok()
         };
         let device = Self {
             maxmem: Mib::gib(number("-m maxmem=", 'G')?.into()),
             size: Mib(number(&format!("id={ID}-mem,size="), 'M')?.into()),
-            queues: number(
-                "unplugged-inaccessible=off -global virtio-scsi-pci.num_queues=",
-                ' ',
-            ),
+            queues: number("unplugged-inaccessible=off -global virtio-scsi-pci.num_queues=", ' '),
         };
         Some((device, crate::args::without(args, &device.to_string())?))
     }
@@ -266,11 +222,8 @@ impl fmt::Display for Device {
 mod tests {
     use super::*;
 
-    const NODE: DimmLimits = DimmLimits {
-        address_bits: Some(46),
-        vhost_regions: None,
-        is_arm: false,
-    };
+    const NODE: DimmLimits =
+        DimmLimits { address_bits: Some(46), vhost_regions: None, is_arm: false };
 
     fn device(options: &str, growth: u64, address_bits: u32) -> Result<Device, Conflict> {
         Device::for_growth(&VmConfig::parse(options), Mib(growth), address_bits)
@@ -282,10 +235,7 @@ mod tests {
         assert_eq!(maxmem("memory: 4096", 46), Ok(128));
         assert_eq!(maxmem("memory: 65536", 46), Ok(512));
         assert_eq!(maxmem("memory: 65536", 39), Err(Conflict::Memory));
-        assert_eq!(
-            maxmem("memory: 65536\ncpu: host,phys-bits=39", 46),
-            Err(Conflict::Memory)
-        );
+        assert_eq!(maxmem("memory: 65536\ncpu: host,phys-bits=39", 46), Err(Conflict::Memory));
         assert_eq!(maxmem("memory: 4096", 36), Err(Conflict::AddressBits));
         for narrow in ["cpu: kvm32", "args: -cpu kvm32,+sse3"] {
             assert_eq!(maxmem(narrow, 46), Err(Conflict::AddressBits));
@@ -295,15 +245,8 @@ mod tests {
     #[test]
     fn a_wide_device_is_narrowed_unless_it_would_lose_a_range_that_the_node_allows() {
         let narrowed = |memory: u64, size: u64, bits| {
-            let wide = Device {
-                maxmem: Mib::gib(512),
-                size: Mib::gib(size),
-                queues: None,
-            };
-            let node = DimmLimits {
-                address_bits: Some(bits),
-                ..NODE
-            };
+            let wide = Device { maxmem: Mib::gib(512), size: Mib::gib(size), queues: None };
+            let node = DimmLimits { address_bits: Some(bits), ..NODE };
             let config = VmConfig::parse(&format!("memory: {}", memory * 1024));
             wide.narrowed(&config, node).map(|it| it.size.0 / 1024)
         };
@@ -317,25 +260,15 @@ mod tests {
     fn the_arguments_of_the_admin_survive_each_change() {
         let [small, large] = [4000, 8192].map(|growth| device("memory: 4096", growth, 46).unwrap());
         assert_eq!(small.size, Mib(4096));
-        let large = Device {
-            queues: Some(4),
-            ..large
-        };
+        let large = Device { queues: Some(4), ..large };
         let replaced_in = |args: Option<&str>, virtio_mem| {
-            crate::OwnArgs {
-                virtio_mem,
-                vcpu_slots: None,
-            }
-            .written_to(args)
+            crate::OwnArgs { virtio_mem, vcpu_slots: None }.written_to(args)
         };
         for own in [None, Some("-fw_cfg 'name=opt/a,string=b  c' -no-hpet")] {
             let first = replaced_in(own, Some(small));
             let second = replaced_in(first.as_deref(), Some(large)).unwrap();
             let config = VmConfig::parse(&format!("memory: 4096\nostype: l26\nargs: {second}"));
-            assert_eq!(
-                (config.virtio_mem, conflict(&config, NODE)),
-                (Some(large), None)
-            );
+            assert_eq!((config.virtio_mem, conflict(&config, NODE)), (Some(large), None));
             assert_eq!(replaced_in(Some(&second), None).as_deref(), own);
         }
         assert_eq!(Device::find(&format!("{small},node=1")), None);

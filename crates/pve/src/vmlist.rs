@@ -60,11 +60,7 @@ fn known_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Guest
 impl From<RawVmList> for VmList {
     fn from(raw: RawVmList) -> Self {
         let (guests, unreadable) = items(raw.ids);
-        Self {
-            version: raw.version,
-            guests,
-            unreadable,
-        }
+        Self { version: raw.version, guests, unreadable }
     }
 }
 
@@ -153,12 +149,7 @@ struct RawMembers {
 impl From<RawMembers> for Members {
     fn from(raw: RawMembers) -> Self {
         let (nodes, unreadable) = items(raw.nodelist);
-        Self {
-            nodename: raw.nodename,
-            cluster: raw.cluster,
-            nodes,
-            unreadable,
-        }
+        Self { nodename: raw.nodename, cluster: raw.cluster, nodes, unreadable }
     }
 }
 

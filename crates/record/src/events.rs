@@ -37,11 +37,7 @@ pub struct EventLog {
 
 impl EventLog {
     pub fn new(directory: &Path) -> Self {
-        Self {
-            directory: directory.to_owned(),
-            warnings: HourlyWarnings::default(),
-            whole: false,
-        }
+        Self { directory: directory.to_owned(), warnings: HourlyWarnings::default(), whole: false }
     }
 
     /// Adds an event. If the write fails, for example because the disk is full, the agent continues without the history
@@ -52,9 +48,7 @@ impl EventLog {
         if let Err(e) = &added {
             let path = current_file(&self.directory);
             let path = path.display();
-            self.warnings.warn(&format!(
-                "cannot write {path}: {e}; `history` will have a gap"
-            ));
+            self.warnings.warn(&format!("cannot write {path}: {e}; `history` will have a gap"));
         }
         added
     }
@@ -72,12 +66,7 @@ impl EventLog {
         line.extend(event.encode()?.into_bytes());
         line.push(b'\n');
         // The whole line is one write, so that after a crash only the last line of the file can be incomplete.
-        OpenOptions::new()
-            .create(true)
-            .append(true)
-            .mode(0o640)
-            .open(path)?
-            .write_all(&line)
+        OpenOptions::new().create(true).append(true).mode(0o640).open(path)?.write_all(&line)
     }
 }
 
@@ -152,10 +141,7 @@ pub fn resume(directory: &Path) -> io::Result<Resumed> {
         EventKind::Changed(done) => Some(((done.change.vm, done.change.method.resource()), *done)),
         _ => None,
     });
-    Ok(Resumed {
-        last_changes: changes.collect(),
-        problems,
-    })
+    Ok(Resumed { last_changes: changes.collect(), problems })
 }
 
 /// The number of changes of a VM in its [`VmWithChanges`].
@@ -171,10 +157,7 @@ pub struct EventWithText<'a> {
 
 /// Adds the sentence to each of `events`.
 pub fn with_texts(events: &[Event]) -> Vec<EventWithText<'_>> {
-    let with_text = |event| EventWithText {
-        event,
-        text: Event::to_string(event),
-    };
+    let with_text = |event| EventWithText { event, text: Event::to_string(event) };
     events.iter().map(with_text).collect()
 }
 
@@ -208,11 +191,7 @@ pub fn vm_events(
     take: impl Fn(&EventKind) -> bool,
     last: usize,
 ) -> io::Result<Vec<Event>> {
-    let search = Search {
-        vm: Some(vm),
-        last,
-        ..Search::default()
-    };
+    let search = Search { vm: Some(vm), last, ..Search::default() };
     latest(directory, &search, take)
 }
 
@@ -234,9 +213,7 @@ mod tests {
             at: Moment::from_millis(n),
             node: "pve1".parse().unwrap(),
             vm: None,
-            kind: EventKind::Stopped {
-                why: "SIGTERM".into(),
-            },
+            kind: EventKind::Stopped { why: "SIGTERM".into() },
         }
     }
 
@@ -245,10 +222,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut history = EventLog::new(dir.path());
         history.add(&event(1)).unwrap();
-        let mut file = OpenOptions::new()
-            .append(true)
-            .open(current_file(dir.path()))
-            .unwrap();
+        let mut file = OpenOptions::new().append(true).open(current_file(dir.path())).unwrap();
         file.write_all(b"{\"at\":\"1970-01-").unwrap();
         // The next process continues the same file.
         let mut history = EventLog::new(dir.path());

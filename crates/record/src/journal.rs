@@ -55,22 +55,13 @@ impl Fields {
         match &event.kind {
             EventKind::Changed(done) => {
                 fields.resource = Some(done.change.method.resource().to_string());
-                fields.action = if done.change.grows() {
-                    "grow"
-                } else {
-                    "shrink"
-                };
+                fields.action = if done.change.grows() { "grow" } else { "shrink" };
                 fields.from = Some(number_text(done.change.from));
                 fields.to = Some(number_text(done.change.to));
                 fields.reason = Some(done.change.why());
                 fields.outcome = Some(done.outcome.word());
             }
-            EventKind::WantsMore {
-                resource,
-                wants,
-                limit,
-                why,
-            } => {
+            EventKind::WantsMore { resource, wants, limit, why } => {
                 fields.resource = Some(resource.to_string());
                 fields.from = Some(number_text(*limit));
                 fields.to = Some(number_text(*wants));

@@ -33,19 +33,11 @@ impl Drop for Log {
 
 /// Sets up logging for the process. `level` is the minimum level of the agent's lines.
 pub fn start(level: Level) -> Log {
-    let filter = Targets::new()
-        .with_default(Level::WARN)
-        .with_target("vm_autoscale", level);
+    let filter = Targets::new().with_default(Level::WARN).with_target("vm_autoscale", level);
     // Without a thread there is no log. The agent needs threads too, and reports that error itself.
     let log = match stderr_is_the_journal().then(Journald::find).flatten() {
-        Some(journald) => Log {
-            journal: Lines::for_sink(journald).ok(),
-            stderr: None,
-        },
-        None => Log {
-            journal: None,
-            stderr: Lines::for_sink(Stderr).ok(),
-        },
+        Some(journald) => Log { journal: Lines::for_sink(journald).ok(), stderr: None },
+        None => Log { journal: None, stderr: Lines::for_sink(Stderr).ok() },
     };
     let by_hand = log.stderr.clone().map(|lines| {
         tracing_subscriber::fmt::layer()
@@ -54,11 +46,9 @@ pub fn start(level: Level) -> Log {
             .with_target(false)
             .with_timer(UtcClock)
             // The message has all figures; the other fields are for the index of the journal.
-            .fmt_fields(format::debug_fn(|writer, field, value| {
-                match field.name() {
-                    "message" => write!(writer, "{value:?}"),
-                    _ => Ok(()),
-                }
+            .fmt_fields(format::debug_fn(|writer, field, value| match field.name() {
+                "message" => write!(writer, "{value:?}"),
+                _ => Ok(()),
             }))
     });
     // A second call happens only in tests, which run several commands in one process.
@@ -76,14 +66,8 @@ pub fn to_journal(layout: &Layout) -> Log {
     let journald = layout.is_system().then(Journald::find).flatten();
     let lines = journald.and_then(|journald| Lines::for_sink(journald).ok());
     let filter = Targets::new().with_target("vm_autoscale", Level::INFO);
-    let _ = tracing_subscriber::registry()
-        .with(filter)
-        .with(lines.clone().map(Journal))
-        .try_init();
-    Log {
-        journal: lines,
-        stderr: None,
-    }
+    let _ = tracing_subscriber::registry().with(filter).with(lines.clone().map(Journal)).try_init();
+    Log { journal: lines, stderr: None }
 }
 
 /// Whether standard error goes to the journal: `JOURNAL_STREAM` has the device and the inode of the journal.

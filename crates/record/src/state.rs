@@ -244,15 +244,8 @@ pub struct ResourceState {
 impl VmState {
     /// The warning about a pending `memory` that is below the present need, and that no ceiling makes up for.
     pub fn pending_below_need(&self) -> Option<String> {
-        let range = self
-            .ranges
-            .iter()
-            .find(|range| range.resource == Resource::Memory)?;
-        let need = self
-            .memory
-            .need
-            .get()
-            .filter(|need| need.value() > range.size)?;
+        let range = self.ranges.iter().find(|range| range.resource == Resource::Memory)?;
+        let need = self.memory.need.get().filter(|need| need.value() > range.size)?;
         let is_pending = self.pending.iter().any(|option| option == "memory");
         let gets_ceiling = matches!(
             range.hindrance,
@@ -260,10 +253,7 @@ impl VmState {
         );
         (is_pending && !gets_ceiling).then(|| {
             let size = Resource::Memory.amount(range.size);
-            format!(
-                "needs {need} now, and has only {size} after its next {}",
-                self.kind.restart()
-            )
+            format!("needs {need} now, and has only {size} after its next {}", self.kind.restart())
         })
     }
 
@@ -324,9 +314,7 @@ impl VmState {
                 .map(|size| view.memory.usable(*size)),
             windows: cpu.windows.clone(),
             hints: hints.cloned().collect(),
-            limits: limits
-                .map(|limits| limits.allowed(&cpu.allow))
-                .unwrap_or_default(),
+            limits: limits.map(|limits| limits.allowed(&cpu.allow)).unwrap_or_default(),
             allow: cpu.allow,
             starved: Vec::new(),
             ranges: Arc::default(),

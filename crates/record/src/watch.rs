@@ -171,12 +171,8 @@ impl ProblemTracker {
         let now = snapshot.at;
         self.follow_clock(now);
         let found = self.find(snapshot, plan, settings);
-        let event = |vm: Option<VmRef>, kind| Event {
-            at: now,
-            node: snapshot.node.clone(),
-            vm,
-            kind,
-        };
+        let event =
+            |vm: Option<VmRef>, kind| Event { at: now, node: snapshot.node.clone(), vm, kind };
         let ended = self.ended(&found, snapshot, plan).into_iter();
         let earlier = self.earlier.ended(self.problems.keys(), snapshot, plan);
         let ended = ended.chain(earlier).chain(self.shortages(snapshot, plan));
@@ -208,26 +204,21 @@ impl ProblemTracker {
                 tracing::info!(VMID = id.get(), "{guest}: {}", kind.sentence(guest.kind));
             }
             let returned = self.ended.contains_key(&what);
-            let problem = self
-                .problems
-                .entry(what.clone())
-                .or_insert_with(|| Ongoing {
-                    vm,
-                    since: now,
-                    last_found: now,
-                    gone: None,
-                    reported: false,
-                    returned,
-                    kind: kind.clone(),
-                });
+            let problem = self.problems.entry(what.clone()).or_insert_with(|| Ongoing {
+                vm,
+                since: now,
+                last_found: now,
+                gone: None,
+                reported: false,
+                returned,
+                kind: kind.clone(),
+            });
             (problem.kind, problem.last_found, problem.gone) = (kind, now, None);
             if !problem.reported && now.since(problem.since) >= delay {
                 problem.reported = true;
                 match self.earlier.confirm(&what) {
                     Some(reported) => problem.since = problem.since.min(reported),
-                    None if !self
-                        .shortages
-                        .admits(problem.vm.as_ref(), &problem.kind, now) => {}
+                    None if !self.shortages.admits(problem.vm.as_ref(), &problem.kind, now) => {}
                     None => events.push(event(problem.vm.clone(), problem.kind.clone())),
                 }
             }
@@ -247,41 +238,25 @@ impl ProblemTracker {
     }
 
     fn times(&mut self) -> impl Iterator<Item = &mut Moment> {
-        let ongoing = self.problems.values_mut().flat_map(|p| {
-            [&mut p.since, &mut p.last_found]
-                .into_iter()
-                .chain(&mut p.gone)
-        });
+        let ongoing = self
+            .problems
+            .values_mut()
+            .flat_map(|p| [&mut p.since, &mut p.last_found].into_iter().chain(&mut p.gone));
         let skipped = self.skipped.values_mut().map(|(_, at)| at);
-        ongoing
-            .chain(skipped)
-            .chain(self.ended.values_mut())
-            .chain(&mut self.earlier.started)
+        ongoing.chain(skipped).chain(self.ended.values_mut()).chain(&mut self.earlier.started)
     }
 
     /// The warnings about guests that have lacked memory or lost a program.
     fn shortages(&mut self, snapshot: &Snapshot, plan: &Plan) -> Vec<(Option<VmRef>, EventKind)> {
-        self.shortages
-            .retain(snapshot.at, |vm| snapshot.vms.contains_key(&vm));
-        let obstacle = plan
-            .account
-            .as_ref()
-            .map(|it| it.counts_on.obstacle)
-            .unwrap_or_default();
+        self.shortages.retain(snapshot.at, |vm| snapshot.vms.contains_key(&vm));
+        let obstacle = plan.account.as_ref().map(|it| it.counts_on.obstacle).unwrap_or_default();
         let warning = |vm: &VmView| {
             let verdict = plan.verdict(vm.id, Resource::Memory)?;
             let assessed = self.report.as_ref().and_then(|report| report.guest(vm.id));
-            let event = self
-                .shortages
-                .follow(vm, verdict, obstacle, assessed, snapshot.at)?;
+            let event = self.shortages.follow(vm, verdict, obstacle, assessed, snapshot.at)?;
             Some((Some(vm_ref(vm)), event))
         };
-        snapshot
-            .vms
-            .values()
-            .filter(|vm| vm.owner == snapshot.node)
-            .filter_map(warning)
-            .collect()
+        snapshot.vms.values().filter(|vm| vm.owner == snapshot.node).filter_map(warning).collect()
     }
 
     /// Whether `problem` was reported and has not ended.
@@ -309,32 +284,22 @@ impl ProblemTracker {
                     && Problem::from(it.what.clone()).resource() == Some(Resource::Memory)
             })
         };
-        let shortages = self
-            .shortages
-            .shown()
-            .filter(is_shown)
-            .map(|warned| LastingProblem {
-                what: Problem::Shortage(warned.vm.id).to_string(),
-                vm: Some(warned.vm.id),
-                since: warned.at,
-                comes_and_goes: false,
-                why: warned.why.clone(),
-            });
+        let shortages = self.shortages.shown().filter(is_shown).map(|warned| LastingProblem {
+            what: Problem::Shortage(warned.vm.id).to_string(),
+            vm: Some(warned.vm.id),
+            since: warned.at,
+            comes_and_goes: false,
+            why: warned.why.clone(),
+        });
         let shortages: Vec<_> = shortages.collect();
         problems.extend(shortages);
         // Up to 0.3.0, this name stood for every obstacle to a failover.
         let general = Problem::Failover(FailoverRisk::Memory);
         let is_failover =
             |it: &&LastingProblem| matches!(Problem::from(it.what.clone()), Problem::Failover(_));
-        let other = problems
-            .iter()
-            .find(is_failover)
-            .filter(|_| !self.is_reported(&general))
-            .cloned();
-        problems.extend(other.map(|other| LastingProblem {
-            what: general.to_string(),
-            ..other
-        }));
+        let other =
+            problems.iter().find(is_failover).filter(|_| !self.is_reported(&general)).cloned();
+        problems.extend(other.map(|other| LastingProblem { what: general.to_string(), ..other }));
         problems
     }
 
@@ -346,8 +311,7 @@ impl ProblemTracker {
         plan: &Plan,
     ) -> Vec<(Option<VmRef>, EventKind)> {
         let (now, mut events) = (snapshot.at, Vec::new());
-        self.ended
-            .retain(|_, at| now.since(*at) < RECURRENCE_WINDOW);
+        self.ended.retain(|_, at| now.since(*at) < RECURRENCE_WINDOW);
         self.has_lost_quorum &= self.problems.contains_key(&Problem::Quorum);
         self.has_lost_quorum |= snapshot.cluster.quorate.get() == Some(false);
         let (ended, has_lost_quorum) = (&mut self.ended, self.has_lost_quorum);
@@ -453,11 +417,7 @@ impl ProblemTracker {
         }
         for vm in snapshot.vms.values() {
             if let (Some(Hold::HandOver { why }), true) = (&vm.hold, vm.owner == snapshot.node) {
-                degraded(
-                    Problem::Facts(vm.id),
-                    vm_ref(vm.id),
-                    present::unchanged(why),
-                );
+                degraded(Problem::Facts(vm.id), vm_ref(vm.id), present::unchanged(why));
             }
         }
         for vm in snapshot.vms.values() {
@@ -466,8 +426,7 @@ impl ProblemTracker {
             }
         }
         // A change that was skipped right after a clock step has the new time, so `postpone` moves it into the future.
-        self.skipped
-            .retain(|_, (_, at)| now.since(*at).max(at.since(now)) < SKIP_VALID);
+        self.skipped.retain(|_, (_, at)| now.since(*at).max(at.since(now)) < SKIP_VALID);
         for ((vm, resource), (why, _)) in &self.skipped {
             let why = present::blocked_change(kind(*vm), *resource, why);
             degraded(Problem::ChangeBlocked(*vm, *resource), vm_ref(*vm), why);
@@ -476,19 +435,12 @@ impl ProblemTracker {
         // Problems that the decisions reveal.
         for verdict in &plan.verdicts {
             if verdict.leaves_vcpus_offline {
-                let is_windows = snapshot
-                    .vms
-                    .get(&verdict.vm)
-                    .is_some_and(VmView::is_windows);
+                let is_windows = snapshot.vms.get(&verdict.vm).is_some_and(VmView::is_windows);
                 let why = present::offline_vcpus(verdict.vm, is_windows);
                 degraded(Problem::OfflineVcpus(verdict.vm), vm_ref(verdict.vm), why);
             }
             if let Some(why) = present::kept_small(kind(verdict.vm), verdict) {
-                degraded(
-                    Problem::KeptSmall(verdict.vm, verdict.resource),
-                    vm_ref(verdict.vm),
-                    why,
-                );
+                degraded(Problem::KeptSmall(verdict.vm, verdict.resource), vm_ref(verdict.vm), why);
             }
         }
         for verdict in &plan.verdicts {
@@ -512,22 +464,14 @@ impl ProblemTracker {
             };
             // The users of one guest must not read about another guest.
             let vm = vm.filter(|_| full.migration.is_none());
-            found.insert(
-                Problem::HostFull(resource),
-                (vm, EventKind::HostLimit { resource, why }),
-            );
+            found.insert(Problem::HostFull(resource), (vm, EventKind::HostLimit { resource, why }));
         }
         found
     }
 }
 
 fn vm_ref(vm: &VmView) -> VmRef {
-    VmRef {
-        id: vm.id,
-        name: vm.name.clone(),
-        tags: vm.tags.clone(),
-        kind: vm.kind(),
-    }
+    VmRef { id: vm.id, name: vm.name.clone(), tags: vm.tags.clone(), kind: vm.kind() }
 }
 
 /// The time that a problem must last before it is reported.
@@ -620,16 +564,8 @@ fn problem<'a>(
         _ => return None,
     };
     let event = match needed {
-        Some((wants, limit)) => EventKind::WantsMore {
-            resource,
-            wants,
-            limit,
-            why,
-        },
-        None => EventKind::Degraded {
-            what: problem.clone(),
-            why,
-        },
+        Some((wants, limit)) => EventKind::WantsMore { resource, wants, limit, why },
+        None => EventKind::Degraded { what: problem.clone(), why },
     };
     Some((problem, event))
 }

@@ -20,9 +20,8 @@ use vm_autoscale_observe::GuestReading;
 use vm_autoscale_pve::VmConfig;
 
 /// The options whose pending values change the size of a guest, or its methods.
-const SIZE_OPTIONS: [&str; 8] = [
-    "balloon", "cores", "cpulimit", "hotplug", "memory", "numa", "sockets", "vcpus",
-];
+const SIZE_OPTIONS: [&str; 8] =
+    ["balloon", "cores", "cpulimit", "hotplug", "memory", "numa", "sockets", "vcpus"];
 
 /// The largest age of the last quarter of an hour with samples, while a guest reports its memory.
 const RECENT_SAMPLE: Duration = Duration::from_secs(1800);
@@ -44,11 +43,7 @@ impl Assessor {
         [cpu, mut memory]: [Past; 2],
     ) -> GuestNeed {
         let config = reading.guest.config.clone().unwrap_or_default();
-        let resize = Resize {
-            id: reading.guest.id,
-            config: &config,
-            node: &self.facts,
-        };
+        let resize = Resize { id: reading.guest.id, config: &config, node: &self.facts };
         let own = self.facts.baselines.get(&reading.guest.id);
         let rightsized = self.facts.rightsized.get(&reading.guest.id).copied();
         let configured = own.copied().unwrap_or_else(|| config.configured_options());
@@ -58,11 +53,7 @@ impl Assessor {
             let Some(has) = has.filter(|_| reading.power != Power::Stopped) else {
                 let is_stopped = reading.power == Power::Stopped;
                 return ResourceNeed {
-                    verdict: if is_stopped {
-                        SizeVerdict::Stopped
-                    } else {
-                        SizeVerdict::Unknown
-                    },
+                    verdict: if is_stopped { SizeVerdict::Stopped } else { SizeVerdict::Unknown },
                     has,
                     configured: own.or(has),
                     ..ResourceNeed::default()
@@ -73,9 +64,9 @@ impl Assessor {
             let is_memory = resource == Resource::Memory;
             let is_cut = resized.is_some_and(|it| !it.pending && it.to < it.from);
             let minimum = match &settings {
-                Ok(settings) => settings
-                    .minimum(resource, &configured.before(rightsized))
-                    .map(|it| it.value()),
+                Ok(settings) => {
+                    settings.minimum(resource, &configured.before(rightsized)).map(|it| it.value())
+                }
                 Err(_) => Some(own),
             };
             let observed = Observed {
@@ -97,14 +88,9 @@ impl Assessor {
                 guest: &resize,
             };
             let mut need = observed.judge();
-            let maximum = settings
-                .as_ref()
-                .ok()
-                .and_then(|it| it.maximum(resource, &configured));
+            let maximum = settings.as_ref().ok().and_then(|it| it.maximum(resource, &configured));
             need.maximum = maximum.map(|it| it.value());
-            need.grow_to = need
-                .grow_to
-                .map(|size| need.maximum.map_or(size, |max| max.max(size)));
+            need.grow_to = need.grow_to.map(|size| need.maximum.map_or(size, |max| max.max(size)));
             let larger = need
                 .size
                 .filter(|size| *size > own && (need.is_starved() || need.grow_to.is_some()));
@@ -136,13 +122,9 @@ impl Assessor {
         }
 
         // The balloon that pvestatd moves is no size that the admin chose.
-        let has = reading.memory.map(|now| {
-            if config.auto_ballooning().can_lower() {
-                config.memory
-            } else {
-                now
-            }
-        });
+        let has = reading
+            .memory
+            .map(|now| if config.auto_ballooning().can_lower() { config.memory } else { now });
         let now = reading.memory_need.as_ref().ok().copied();
         // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
         // that the guest has statistics, and that only this reading failed.
@@ -150,19 +132,14 @@ impl Assessor {
         if now.is_none() && last.is_some_and(|age| age > RECENT_SAMPLE) {
             memory.spans.clear();
         }
-        memory
-            .pressure_events
-            .extend(
-                reading
-                    .memory_pressure()
-                    .into_iter()
-                    .map(|kind| PressureEvent {
-                        kind,
-                        last: self.at,
-                        size: reading.memory.unwrap_or_default().as_f64(),
-                        lasts: true,
-                    }),
-            );
+        memory.pressure_events.extend(reading.memory_pressure().into_iter().map(|kind| {
+            PressureEvent {
+                kind,
+                last: self.at,
+                size: reading.memory.unwrap_or_default().as_f64(),
+                lasts: true,
+            }
+        }));
         let sizes = [
             has,
             reading.memory,
@@ -171,11 +148,7 @@ impl Assessor {
                 .then(|| configured.most_memory()),
             now,
         ];
-        let mut memory = judge(
-            Resource::Memory,
-            sizes.map(|it| it.map(Mib::as_f64)),
-            memory,
-        );
+        let mut memory = judge(Resource::Memory, sizes.map(|it| it.map(Mib::as_f64)), memory);
         memory.may_be_cache = reading.may_be_cache;
         if let Ok(settings) = &settings {
             advise_memory_for_vcpus(&mut cpu, &mut memory, &resize, settings, &configured);
@@ -188,19 +161,9 @@ impl Assessor {
         if excluded {
             (cpu, memory) = (without_advice(cpu), without_advice(memory));
         }
-        let occupied = if config.is_pinned() {
-            Some(config.memory)
-        } else {
-            reading.occupied
-        };
-        memory.occupied = occupied
-            .filter(|_| reading.power != Power::Stopped)
-            .map(Mib::as_f64);
-        memory.overhead = self
-            .facts
-            .overheads
-            .get(&reading.guest.id)
-            .map(|size| size.as_f64());
+        let occupied = if config.is_pinned() { Some(config.memory) } else { reading.occupied };
+        memory.occupied = occupied.filter(|_| reading.power != Power::Stopped).map(Mib::as_f64);
+        memory.overhead = self.facts.overheads.get(&reading.guest.id).map(|size| size.as_f64());
         if managed && reading.guest.kind == GuestKind::Qemu {
             let next = config.next();
             cpu.ceiling_is_pending =
@@ -210,10 +173,8 @@ impl Assessor {
                 || next.configured_options().virtio_mem > config.configured_options().virtio_mem;
         }
 
-        let pending = config
-            .pending
-            .iter()
-            .filter(|option| SIZE_OPTIONS.contains(&option.as_str()));
+        let pending =
+            config.pending.iter().filter(|option| SIZE_OPTIONS.contains(&option.as_str()));
         let mut guest = GuestNeed {
             vmid: reading.guest.id,
             kind: reading.guest.kind,
@@ -239,11 +200,8 @@ impl Assessor {
         }
         if reading.guest.valid_config().is_ok() && reading.power != Power::Stopped && !excluded {
             let can_opt_in = !self.settings.select.tags.is_empty();
-            let can_get_balloon = || {
-                settings
-                    .as_ref()
-                    .is_ok_and(|own| resize.can_get_balloon(own, &configured))
-            };
+            let can_get_balloon =
+                || settings.as_ref().is_ok_and(|own| resize.can_get_balloon(own, &configured));
             guest.next = next_commands(&guest, &config, self.at, can_opt_in, can_get_balloon);
         }
         guest
@@ -258,10 +216,9 @@ impl Assessor {
         let own = self.settings.after_opt_in(guest)?;
         Ok(match self.facts.user_settings.get(&guest.id) {
             Some(Err(why)) => return Err(why.to_string()),
-            Some(Ok(users)) if users.identity().can_be(config.identity()) => Cow::Owned(
-                own.with_limits(&users.limits.valid_at(self.at))
-                    .into_owned(),
-            ),
+            Some(Ok(users)) if users.identity().can_be(config.identity()) => {
+                Cow::Owned(own.with_limits(&users.limits.valid_at(self.at)).into_owned())
+            }
             _ => own,
         })
     }
@@ -340,9 +297,7 @@ fn freed(guest: &GuestNeed) -> Mib {
     let [occupied, size] =
         [guest.memory.occupied, guest.memory.size].map(|it| it.map(Mib::from_f64));
     let both = occupied.zip(size);
-    both.map_or(Mib::ZERO, |(occupied, size)| {
-        occupied.saturating_sub(size).min(guest.excess())
-    })
+    both.map_or(Mib::ZERO, |(occupied, size)| occupied.saturating_sub(size).min(guest.excess()))
 }
 
 /// Whether the guest can give memory back while it runs. The balloon driver of a VM works if it reports the need.
@@ -406,22 +361,13 @@ fn next_commands(
         && guest.excess() > Mib::ZERO
         && shrinks_live(guest, config)
     {
-        offer(
-            own("manage"),
-            "Let the agent reclaim unused memory when the node runs low",
-        );
+        offer(own("manage"), "Let the agent reclaim unused memory when the node runs low");
     }
     if is_vm && guest.memory.peak.is_none() {
         if config.has_balloon() {
-            offer(
-                own("doctor"),
-                "See why the guest does not report its memory",
-            );
+            offer(own("doctor"), "See why the guest does not report its memory");
         } else if can_get_balloon() {
-            offer(
-                own("prepare"),
-                "See how the VM gets a balloon device, which reports the need",
-            );
+            offer(own("prepare"), "See how the VM gets a balloon device, which reports the need");
         }
     }
     if guest.managed {

@@ -31,9 +31,7 @@ pub(crate) fn is_sampled(guest: &LocalGuest, snapshot: &Snapshot, settings: &Set
 }
 
 fn is_allowed(guest: &Candidate<'_>, settings: &Settings) -> bool {
-    settings
-        .after_opt_in(guest)
-        .is_ok_and(|own| own.guest_agent.reads())
+    settings.after_opt_in(guest).is_ok_and(|own| own.guest_agent.reads())
 }
 
 /// Whether only the guest agent can tell the need in `reading`.

@@ -122,15 +122,8 @@ impl Observed<'_> {
             }),
             size: Some(size),
             least: Some(floors.least),
-            minimum: self
-                .sizes
-                .minimum
-                .filter(|minimum| *minimum > floors.by_pressure_events),
-            days_of_data: Some(if length.is_zero() {
-                DaysOfData::Now
-            } else {
-                self.past.source
-            }),
+            minimum: self.sizes.minimum.filter(|minimum| *minimum > floors.by_pressure_events),
+            days_of_data: Some(if length.is_zero() { DaysOfData::Now } else { self.past.source }),
             days: rounded(length.div_duration_f64(DAY)),
             provisional: !wait.is_zero(),
             holds_from: (!wait.is_zero()).then(|| self.at + wait),
@@ -147,22 +140,13 @@ impl Observed<'_> {
         let own = self.sizes.own;
         let by_peak = self.sufficient(peak).max(self.floor_at(peak));
         let by_kills = self.unseen_kills().map_or(0.0, |_| own);
-        let by_pressure_events = by_peak
-            .max(self.floor_of_pressure_events(is_starved))
-            .max(by_kills);
+        let by_pressure_events =
+            by_peak.max(self.floor_of_pressure_events(is_starved)).max(by_kills);
         let limits = self.sizes.minimum.into_iter().chain(self.most_used);
-        let by_limits = limits
-            .map(|limit| self.floor_at(limit))
-            .fold(by_pressure_events, f64::max);
-        let by_earlier = earlier.map_or(0.0, |earlier| {
-            self.floor_at(self.sufficient(earlier.peak).max(earlier.peak))
-        });
-        Floors {
-            by_peak,
-            by_pressure_events,
-            by_limits,
-            least: by_limits.max(by_earlier),
-        }
+        let by_limits = limits.map(|limit| self.floor_at(limit)).fold(by_pressure_events, f64::max);
+        let by_earlier = earlier
+            .map_or(0.0, |earlier| self.floor_at(self.sufficient(earlier.peak).max(earlier.peak)));
+        Floors { by_peak, by_pressure_events, by_limits, least: by_limits.max(by_earlier) }
     }
 
     fn verdict_and_size(&self, peak: f64, least: f64, is_starved: bool) -> (SizeVerdict, f64) {
@@ -229,29 +213,20 @@ impl Observed<'_> {
 
     /// Adds the advice to `need`.
     fn advise(&self, need: &mut ResourceNeed, size: f64, floors: Floors) {
-        let Sizes {
-            has, usable, own, ..
-        } = self.sizes;
+        let Sizes { has, usable, own, .. } = self.sizes;
         // The agent serves the peaks of a managed guest that is not starved.
         let is_tight = !self.managed && self.resource == Resource::Memory;
         let grows = (need.is_starved() || is_tight) && size > has.max(own);
         let is_in_reach = self.reach().is_some_and(|(_, most)| most >= size);
         // The agent grows a guest for its cache only up to the configured size.
         let lasting = Vec::from_iter(
-            need.pressure_events
-                .iter()
-                .filter(|pressure_event| pressure_event.lasts),
+            need.pressure_events.iter().filter(|pressure_event| pressure_event.lasts),
         );
         let is_for_cache = matches!(lasting[..], [pressure_event] if pressure_event.kind == PressureKind::CacheMisses);
         need.grow_to = (grows && !is_in_reach && !is_for_cache).then_some(size);
 
         // The next start, also after a crash, would give the guest less than it needs by now.
-        if !grows
-            && self
-                .sizes
-                .pending
-                .is_some_and(|pending| pending < own.min(floors.least))
-        {
+        if !grows && self.sizes.pending.is_some_and(|pending| pending < own.min(floors.least)) {
             need.advised = Some(match need.verdict {
                 SizeVerdict::Oversized => size,
                 _ => own,
@@ -284,12 +259,7 @@ impl Observed<'_> {
 
     /// The agent reads an unmanaged guest only every ten seconds, so it can have missed that the guest has grown.
     fn end_remedied_pressure_events(&mut self) {
-        for pressure_event in self
-            .past
-            .pressure_events
-            .iter_mut()
-            .filter(|_| !self.managed)
-        {
+        for pressure_event in self.past.pressure_events.iter_mut().filter(|_| !self.managed) {
             pressure_event.lasts &= pressure_event.size * 1.02 >= self.sizes.usable;
         }
     }
@@ -320,26 +290,13 @@ impl Observed<'_> {
     fn earlier_peak(&self) -> Option<DailyPeak> {
         let own = self.sizes.own;
         let is_obsolete = |day: &&DailyPeak| !self.managed && day.peak > own && day.has > own;
-        let valid = self
-            .past
-            .earlier
-            .iter()
-            .rev()
-            .take_while(|day| !is_obsolete(day));
-        valid
-            .copied()
-            .max_by(|a, b| a.peak.total_cmp(&b.peak).then(a.day.cmp(&b.day)))
+        let valid = self.past.earlier.iter().rev().take_while(|day| !is_obsolete(day));
+        valid.copied().max_by(|a, b| a.peak.total_cmp(&b.peak).then(a.day.cmp(&b.day)))
     }
 
     /// Whether the guest needs far less than the memory `size` now, and in its last span.
     fn is_far_below(&self, size: f64) -> bool {
-        let lately = self
-            .past
-            .spans
-            .last()
-            .map(|span| span.peak)
-            .into_iter()
-            .chain(self.now);
+        let lately = self.past.spans.last().map(|span| span.peak).into_iter().chain(self.now);
         self.resource == Resource::Memory && lately.fold(0.0, f64::max) < size * FAR_BELOW
     }
 
@@ -358,11 +315,7 @@ impl Observed<'_> {
             Resource::Memory => {
                 let measured = past.into_iter().chain(self.now).reduce(f64::max)?;
                 let unseen = self.kills().map(|kill| kill.size);
-                Some(
-                    unseen
-                        .chain(self.past.recorded_peak)
-                        .fold(measured, f64::max),
-                )
+                Some(unseen.chain(self.past.recorded_peak).fold(measured, f64::max))
             }
         }
     }
@@ -371,10 +324,8 @@ impl Observed<'_> {
     /// that is over, or one of the page cache alone, asks for no more than the configured size.
     fn floor_of_pressure_events(&self, is_starved: bool) -> f64 {
         let is_of_cache = |pressure_event: &PressureEvent| {
-            matches!(
-                pressure_event.kind,
-                PressureKind::Pressure | PressureKind::CacheMisses
-            ) && self.is_far_below(pressure_event.size)
+            matches!(pressure_event.kind, PressureKind::Pressure | PressureKind::CacheMisses)
+                && self.is_far_below(pressure_event.size)
         };
         let floor = |pressure_event: &PressureEvent| {
             if is_starved && pressure_event.lasts && !is_of_cache(pressure_event) {
@@ -383,11 +334,7 @@ impl Observed<'_> {
                 self.sufficient(pressure_event.size).min(self.sizes.own)
             }
         };
-        self.past
-            .pressure_events
-            .iter()
-            .map(floor)
-            .fold(0.0, f64::max)
+        self.past.pressure_events.iter().map(floor).fold(0.0, f64::max)
     }
 
     /// The time until there is enough data for a smaller size. An OOM kill hides the peak, so the week begins again,
@@ -421,8 +368,7 @@ impl Observed<'_> {
     /// size is remedied, and so is one from before the agent could grow the guest.
     fn remedied(&self, size: f64, then: Moment) -> f64 {
         let later = self.reach().filter(|(since, _)| then < *since);
-        size.max(self.sizes.usable)
-            .max(later.map_or(0.0, |(_, most)| most))
+        size.max(self.sizes.usable).max(later.map_or(0.0, |(_, most)| most))
     }
 
     /// The time of the `counted` spans whose means prove that the guest was full.
@@ -456,11 +402,8 @@ impl Observed<'_> {
         let last = self.past.spans.iter().rev();
         let last = last.take_while(|span| is_full(span.mean, span.has));
         // Without a past, the present reading decides. The agent knows better whether a managed guest can grow.
-        let least = if self.managed {
-            STARVED_LATELY
-        } else {
-            STARVED_LATELY.min(self.past.length())
-        };
+        let least =
+            if self.managed { STARVED_LATELY } else { STARVED_LATELY.min(self.past.length()) };
         self.now.is_some_and(|now| is_full(now, usable))
             && last.map(|span| span.length).sum::<Duration>() >= least
     }
@@ -480,10 +423,7 @@ impl Observed<'_> {
 
     /// The CPU usage of some hours says nothing about a day.
     fn is_idle(&self) -> bool {
-        let (quiet, all) = (
-            self.past.time_with(|span| span.peak < IDLE_CORES),
-            self.past.length(),
-        );
+        let (quiet, all) = (self.past.time_with(|span| span.peak < IDLE_CORES), self.past.length());
         let is_busy_now = self.now.is_some_and(|now| now >= BUSY_CORES);
         self.resource == Resource::Cpu
             && !is_busy_now

@@ -37,10 +37,7 @@ pub async fn this_node(
 ) -> NeedReport {
     let mut survey = Survey::default();
     let mut readings = survey.read(layout, guests.clone()).await;
-    if readings
-        .iter()
-        .any(|reading| reading.power == Power::Running)
-    {
+    if readings.iter().any(|reading| reading.power == Power::Running) {
         sleep(PRESENT).await;
         let first = std::mem::replace(&mut readings, survey.read(layout, guests).await);
         // On a busy node, a monitor can miss one of the two visits.
@@ -70,16 +67,8 @@ pub async fn one_guest(
     let kind = list.get(vm).filter(|listed| listed.node == node)?.kind?;
     let guests = vec![LocalGuest::read(layout, &node, vm, kind)];
     let managed = BTreeSet::from_iter(is_managed.then_some(vm));
-    let mut report = this_node(
-        layout,
-        &node,
-        settings,
-        guests,
-        &managed,
-        &BTreeSet::new(),
-        drop,
-    )
-    .await;
+    let mut report =
+        this_node(layout, &node, settings, guests, &managed, &BTreeSet::new(), drop).await;
     report.guests.pop()
 }
 
@@ -92,11 +81,7 @@ pub(crate) async fn from_readings(
     at_a_time: usize,
     progress: impl Fn(usize),
 ) -> NeedReport {
-    let (layout, node, ids) = (
-        sources.layout.clone(),
-        sources.node.clone(),
-        managed.clone(),
-    );
+    let (layout, node, ids) = (sources.layout.clone(), sources.node.clone(), managed.clone());
     let all = Vec::from_iter(readings.iter().map(|reading| reading.guest.id));
     let assessor = Assessor {
         at: sources.now,

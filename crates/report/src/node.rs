@@ -46,32 +46,21 @@ impl NodeFacts {
         let mut overheads = BTreeMap::new();
         let mut prepared = BTreeSet::new();
         let mut rightsized = BTreeMap::new();
-        for guest in guests
-            .iter()
-            .filter_map(|vm| OwnedConfig::read(&files, node, *vm).ok())
-        {
+        for guest in guests.iter().filter_map(|vm| OwnedConfig::read(&files, node, *vm).ok()) {
             let (vm, preparation) = (guest.vm, guest.known_preparation(&files));
             baselines.extend(guest.baseline.as_ref().map(|baseline| (vm, baseline.own)));
             overheads.extend(preparation.overhead().map(|overhead| (vm, overhead)));
             prepared.extend(preparation.is_prepared().then_some(vm));
             rightsized.extend(preparation.rightsized().map(|change| (vm, change)));
         }
-        let cpus = CpuTimes::read(&layout.proc())
-            .ok()
-            .map(|times| times.cpus().floor());
+        let cpus = CpuTimes::read(&layout.proc()).ok().map(|times| times.cpus().floor());
         let others = nodes::all_other_nodes(layout).ok();
         Self {
             cpus,
-            memory: NodeMemory::read(&layout.proc())
-                .ok()
-                .map(|memory| memory.total),
+            memory: NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total),
             dimms: DimmLimits::read(layout),
             fewest_cpus: others.and_then(|others| {
-                others
-                    .into_values()
-                    .map(|status| Some(status?.cpus))
-                    .chain([cpus])
-                    .min()?
+                others.into_values().map(|status| Some(status?.cpus)).chain([cpus]).min()?
             }),
             ha: HaStatus::read(&files).ok(),
             datacenter: read_datacenter(layout, guests).unwrap_or_default(),
@@ -89,11 +78,7 @@ impl NodeFacts {
     pub(crate) fn for_start_of(&self, vm: VmId) -> StartNode {
         let fails_over = self.ha.as_ref().is_none_or(|ha| ha.manages(vm));
         StartNode {
-            cpus: if fails_over {
-                self.fewest_cpus
-            } else {
-                self.cpus
-            },
+            cpus: if fails_over { self.fewest_cpus } else { self.cpus },
             limits: self.dimms,
         }
     }

@@ -54,25 +54,18 @@ fn guest(guest: &GuestNeed) -> Value {
 }
 
 fn resource(resource: Resource, need: &ResourceNeed) -> Value {
-    let top = [need.has, need.peak, need.size]
-        .into_iter()
-        .flatten()
-        .fold(f64::MIN_POSITIVE, f64::max);
+    let top =
+        [need.has, need.peak, need.size].into_iter().flatten().fold(f64::MIN_POSITIVE, f64::max);
     let y = |value: f64| format!("{:.1}", HEIGHT * (1.0 - value / top));
     let is_now = need.days_of_data == Some(DaysOfData::Now);
     // A single reading is one bar at the right edge.
-    let values = if is_now {
-        [vec![None; 19], vec![need.peak]].concat()
-    } else {
-        need.chart.clone()
-    };
+    let values =
+        if is_now { [vec![None; 19], vec![need.peak]].concat() } else { need.chart.clone() };
     let bars = values.iter().enumerate();
     let bars =
         bars.filter_map(|(x, value)| Some(format!("M{x} {HEIGHT}V{}h1V{HEIGHT}z", y((*value)?))));
     let amount = |value: Option<f64>| {
-        value.map_or_else(String::new, |value| {
-            resource.amount(need.shown(value)).to_string()
-        })
+        value.map_or_else(String::new, |value| resource.amount(need.shown(value)).to_string())
     };
     let size = need.size.filter(|_| need.size != need.has);
     context! {

@@ -90,11 +90,7 @@ impl Past {
         let old = pressure_events.extract_if(.., |pressure_event| pressure_event.last < recent);
         let kills = old
             .filter(|pressure_event| pressure_event.kind == PressureKind::OomKill)
-            .map(|kill| DailyPeak {
-                day: kill.last,
-                peak: kill.size,
-                has: kill.size,
-            });
+            .map(|kill| DailyPeak { day: kill.last, peak: kill.size, has: kill.size });
         self.earlier = peaks.into_iter().chain(kills).collect();
         self.earlier.sort_by_key(|peak| peak.day);
         self.pressure_events = pressure_events;
@@ -124,11 +120,7 @@ impl Past {
 
     /// The time of the spans for which `is_so` is true.
     pub(crate) fn time_with(&self, is_so: impl Fn(&NeedSpan) -> bool) -> Duration {
-        self.spans
-            .iter()
-            .filter(|span| is_so(span))
-            .map(|span| span.length)
-            .sum()
+        self.spans.iter().filter(|span| is_so(span)).map(|span| span.length).sum()
     }
 }
 
@@ -172,10 +164,7 @@ impl Sources {
     }
 
     pub(crate) fn with_lasting(self, lasting: BTreeMap<VmId, [Vec<PressureEvent>; 2]>) -> Self {
-        Self {
-            lasting: Some(lasting),
-            ..self
-        }
+        Self { lasting: Some(lasting), ..self }
     }
 
     /// The past of the CPU and of the memory. An earlier guest with the VMID was `destroyed` at that time.
@@ -185,18 +174,14 @@ impl Sources {
         destroyed: Option<Moment>,
     ) -> [Past; 2] {
         let guest = &reading.guest;
-        let Some(config) = guest
-            .valid_config()
-            .ok()
-            .filter(|_| reading.power != Power::Stopped)
+        let Some(config) = guest.valid_config().ok().filter(|_| reading.power != Power::Stopped)
         else {
             return no_past();
         };
         let ([mut cpu, mut memory], assigned) = self.stored(guest, config).await;
         if let Some(lasting) = self.lasting.as_ref().and_then(|all| all.get(&guest.id)) {
             for (past, lasting) in [&mut cpu, &mut memory].into_iter().zip(lasting) {
-                past.pressure_events
-                    .retain(|pressure_event| !pressure_event.lasts);
+                past.pressure_events.retain(|pressure_event| !pressure_event.lasts);
                 past.pressure_events.extend(lasting);
             }
         }
@@ -208,10 +193,7 @@ impl Sources {
         // A clone has the time of creation of its template, and a container has none.
         let created = Moment::default() + Duration::from_secs(config.created.unwrap_or(0));
         let tenure = Tenure {
-            earliest: assigned
-                .into_iter()
-                .chain(destroyed)
-                .fold(created, Ord::max),
+            earliest: assigned.into_iter().chain(destroyed).fold(created, Ord::max),
             proven: cpu.spans.first().map_or(self.now, |span| span.from),
         };
         match self.records(guest).await {
@@ -248,12 +230,9 @@ impl Sources {
                 Err(HistoryError::NoSamples(_)) => return Ok((no_past(), assigned)),
                 spans => spans?.map(Past::of_samples),
             };
-            let more = reader
-                .pressure_events(id, Moment::default(), now)?
-                .into_iter();
-            let more = more
-                .zip(reader.maximums(id, now)?)
-                .zip(reader.daily_peaks(id, now - RECORDED)?);
+            let more = reader.pressure_events(id, Moment::default(), now)?.into_iter();
+            let more =
+                more.zip(reader.maximums(id, now)?).zip(reader.daily_peaks(id, now - RECORDED)?);
             for (past, ((pressure_events, maximum), peaks)) in pasts.iter_mut().zip(more) {
                 past.maximum = maximum;
                 past.add_pressure_events_and_peaks(pressure_events, peaks, now - RECORDED);
@@ -287,8 +266,7 @@ impl Sources {
         let read = Box::pin(pvesh.cpu_records(&self.node, (guest.kind, guest.id))).await;
         read.map_err(|e| {
             if e.cause == vm_autoscale_pve::Cause::TimedOut {
-                self.pvesh_failure
-                    .get_or_init(|| "`pvesh` does not answer".to_owned());
+                self.pvesh_failure.get_or_init(|| "`pvesh` does not answer".to_owned());
             }
             e.to_string()
         })

@@ -29,10 +29,7 @@ pub async fn preview_rightsize(
         let account = LazyCell::new(|| account(&layout, &node, &settings));
         let ids = Vec::from_iter(guests.iter().filter(|it| has_advice(it)).map(|it| it.vmid));
         let datacenter = LazyCell::new(|| read_datacenter(&layout, &ids).unwrap_or_default());
-        for need in guests
-            .iter_mut()
-            .filter(|it| it.node == node && has_advice(it))
-        {
+        for need in guests.iter_mut().filter(|it| it.node == node && has_advice(it)) {
             let Ok(guest) = OwnedConfig::read(&files, &node, need.vmid) else {
                 continue;
             };
@@ -49,10 +46,9 @@ pub async fn preview_rightsize(
                 });
                 plan.map(|_| command.set.left_out.pop().map(|it| it.why))
             };
-            for (resource, own) in [
-                (Resource::Cpu, &mut need.cpu),
-                (Resource::Memory, &mut need.memory),
-            ] {
+            for (resource, own) in
+                [(Resource::Cpu, &mut need.cpu), (Resource::Memory, &mut need.memory)]
+            {
                 let Some(size) = own.advised.map(|size| resource.amount(size)) else {
                     continue;
                 };
@@ -68,8 +64,7 @@ pub async fn preview_rightsize(
                 }
             }
             if !has_advice(need) {
-                need.next
-                    .retain(|next| next.command != rightsize_command(guest.vm));
+                need.next.retain(|next| next.command != rightsize_command(guest.vm));
             }
         }
         guests

@@ -36,12 +36,8 @@ impl Resize<'_> {
         let sockets = config.sockets.max(1);
         match size {
             Amount::Cpu(cores) => {
-                let most = self
-                    .node
-                    .for_start_of(self.id)
-                    .cpus
-                    .or(self.node.cpus)
-                    .unwrap_or(u32::MAX);
+                let most =
+                    self.node.for_start_of(self.id).cpus.or(self.node.cpus).unwrap_or(u32::MAX);
                 Amount::vcpus(cores.ceil().div_ceil(sockets).min(most / sockets).max(1) * sockets)
             }
             Amount::Memory(size) if config.hotplug.contains(&Hotplug::Memory) => {
@@ -54,11 +50,7 @@ impl Resize<'_> {
             }
             Amount::Memory(size) => {
                 // Each NUMA node gets an equal share, in whole pages (QemuServer/Memory.pm: config).
-                let page = if config.hugepages == Some(Hugepages::Gib1) {
-                    1024
-                } else {
-                    128
-                };
+                let page = if config.hugepages == Some(Hugepages::Gib1) { 1024 } else { 128 };
                 let step = page * u64::from(if config.numa { sockets } else { 1 });
                 let most = self.node.memory.map_or(u64::MAX, |most| most.0);
                 Amount::Memory(Mib(size.0.div_ceil(step).min(most / step).max(1) * step))
@@ -99,9 +91,9 @@ impl Resize<'_> {
         let range = growth_range(&prepared, &places, wish, methods);
         match size {
             Amount::Cpu(_) => range.cpu.is_some_and(|span| span.most > span.least),
-            Amount::Memory(_) => range
-                .memory
-                .is_some_and(|span| span.most > configured.most_memory()),
+            Amount::Memory(_) => {
+                range.memory.is_some_and(|span| span.most > configured.most_memory())
+            }
         }
     }
 

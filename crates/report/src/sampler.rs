@@ -110,25 +110,16 @@ impl Sampler {
             for reading in &readings {
                 record(recorder, reading, is_unmanaged(&reading.guest), snapshot.at);
             }
-            self.verdicts
-                .follow_survey(readings, snapshot, self.surveys.is_multiple_of(6));
+            self.verdicts.follow_survey(readings, snapshot, self.surveys.is_multiple_of(6));
         }
         let guests = observer.local_guests();
         let guests = guests.filter(|guest| all_guests || !is_unmanaged(guest));
         let others = observer.running_others().map(|(_, vm)| vm.id).collect();
-        (self.verdicts).tick(
-            &self.layout,
-            snapshot,
-            guests.collect(),
-            &others,
-            recorder,
-            account,
-        );
+        (self.verdicts).tick(&self.layout, snapshot, guests.collect(), &others, recorder, account);
 
         let slot = snapshot.at.as_millis() / SURVEY_EVERY_MS;
-        let is_due = self
-            .last
-            .is_none_or(|(last, began)| last != slot && began.elapsed() >= SHORTEST);
+        let is_due =
+            self.last.is_none_or(|(last, began)| last != slot && began.elapsed() >= SHORTEST);
         if is_due && self.surveying.is_idle() {
             self.last = Some((slot, Instant::now()));
             // The first survey gives no samples.

@@ -13,10 +13,7 @@ pub fn tagged_sizes(layout: &Layout, guests: &[VmId]) -> BTreeMap<VmId, GuestSiz
     if guests.is_empty() {
         return BTreeMap::new();
     }
-    let (list, files) = (
-        VmList::read(layout).ok(),
-        Mounted::new(layout.clone()).for_one_pass(),
-    );
+    let (list, files) = (VmList::read(layout).ok(), Mounted::new(layout.clone()).for_one_pass());
     let size = |vm: &VmId| {
         let node = &list.as_ref()?.get(*vm)?.node;
         let text = pmxcfs::read_vm_config(layout, node, *vm).ok()??;
@@ -25,10 +22,8 @@ pub fn tagged_sizes(layout: &Layout, guests: &[VmId]) -> BTreeMap<VmId, GuestSiz
         }
         let guest = OwnedConfig::read(&files, node, *vm).ok()?;
         let mut configured = guest.configured;
-        configured.before_prepare = guest
-            .known_preparation(&files)
-            .percentage_base()
-            .before_prepare;
+        configured.before_prepare =
+            guest.known_preparation(&files).percentage_base().before_prepare;
         let limits = guest.limits(&files).ok()?;
         Some((*vm, GuestSize { configured, limits }))
     };

@@ -95,10 +95,7 @@ impl Case {
             cpus: Some(16),
             fewest_cpus: Some(16),
             memory: Some(Mib::gib(64)),
-            dimms: DimmLimits {
-                address_bits: self.address_bits,
-                ..DimmLimits::default()
-            },
+            dimms: DimmLimits { address_bits: self.address_bits, ..DimmLimits::default() },
             ..NodeFacts::default()
         };
         let assessor = Assessor {
@@ -130,11 +127,7 @@ fn each_steady_load_has_its_verdict() {
         (1.5, 5000, Fits),
         (0.3, 7500, Fits),
     ] {
-        assert_eq!(
-            case(PLAIN, cores, mib).assess().verdict,
-            verdict,
-            "{cores} cores, {mib} MiB"
-        );
+        assert_eq!(case(PLAIN, cores, mib).assess().verdict, verdict, "{cores} cores, {mib} MiB");
     }
 }
 
@@ -143,23 +136,13 @@ fn a_full_minute_keeps_the_size_and_full_hours_are_starvation() {
     let mut case = case(PLAIN, 0.3, 5000);
     case.cpu[9].peak = 4.0;
     let cpu = case.assess().cpu;
-    assert_eq!(
-        (cpu.verdict, cpu.size, cpu.days, cpu.chart[0]),
-        (Fits, Some(4.0), 7.0, Some(4.0))
-    );
+    assert_eq!((cpu.verdict, cpu.size, cpu.days, cpu.chart[0]), (Fits, Some(4.0), 7.0, Some(4.0)));
     case.cpu[..16].iter_mut().for_each(|span| span.mean = 4.0);
     let cpu = case.assess().cpu;
-    assert_eq!(
-        (cpu.verdict, cpu.size, cpu.full_hours),
-        (Starved, Some(8.0), 4.0)
-    );
+    assert_eq!((cpu.verdict, cpu.size, cpu.full_hours), (Starved, Some(8.0), 4.0));
 
     case.reading.cores = Some(Cores::whole(8));
-    assert_eq!(
-        case.assess().verdict,
-        Fits,
-        "the admin has added cores since"
-    );
+    assert_eq!(case.assess().verdict, Fits, "the admin has added cores since");
 }
 
 #[test]
@@ -176,21 +159,15 @@ fn a_shortage_that_began_half_an_hour_ago_counts() {
     let mut case = case(PLAIN, 1.5, 5000);
     case.reading.cpu_need = Some(Cores::whole(4));
     assert_eq!(case.assess().verdict, Fits);
-    case.cpu
-        .iter_mut()
-        .rev()
-        .take(2)
-        .for_each(|span| span.mean = 4.0);
+    case.cpu.iter_mut().rev().take(2).for_each(|span| span.mean = 4.0);
     assert_eq!(case.assess().verdict, Starved);
 }
 
 #[test]
 fn memory_that_was_nearly_full_once_gets_a_larger_size() {
-    for (peak, verdict, size) in [
-        (7000.0, Fits, 8192.0),
-        (7500.0, Fits, 10_752.0),
-        (8150.0, Fits, 11_776.0),
-    ] {
+    for (peak, verdict, size) in
+        [(7000.0, Fits, 8192.0), (7500.0, Fits, 10_752.0), (8150.0, Fits, 11_776.0)]
+    {
         let mut case = case(PLAIN, 1.5, 5000);
         case.memory[9].peak = peak;
         let memory = case.assess().memory;
@@ -200,11 +177,7 @@ fn memory_that_was_nearly_full_once_gets_a_larger_size() {
 
 #[test]
 fn one_reading_gives_an_estimate_and_no_smaller_fixed_size() {
-    let case = Case {
-        cpu: Vec::new(),
-        memory: Vec::new(),
-        ..case(PLAIN, 0.01, 1000)
-    };
+    let case = Case { cpu: Vec::new(), memory: Vec::new(), ..case(PLAIN, 0.01, 1000) };
     let guest = case.assess();
     assert_eq!((guest.verdict, guest.cpu.size), (Oversized, Some(4.0)));
     assert!(guest.memory.provisional && guest.memory.days_of_data == Some(DaysOfData::Now));
@@ -230,10 +203,7 @@ fn a_smaller_size_needs_a_week_and_a_larger_one_does_not() {
     (starved.cpu, starved.memory) = Default::default();
     assert_eq!(
         starved.commands(),
-        [
-            "manage 101 --max-cpu 8 --max-memory 11776MiB --prepare",
-            "rightsize 101"
-        ]
+        ["manage 101 --max-cpu 8 --max-memory 11776MiB --prepare", "rightsize 101"]
     );
 }
 
@@ -241,10 +211,7 @@ fn a_smaller_size_needs_a_week_and_a_larger_one_does_not() {
 fn idle_cores_and_the_limit_of_a_container_stay() {
     let idle = case("cores: 16\nmemory: 8192\n", 0.3, 5000);
     let (guest, cpu) = (idle.assess(), idle.assess().cpu);
-    assert_eq!(
-        (guest.verdict, cpu.size, cpu.least),
-        (Fits, Some(16.0), Some(1.0))
-    );
+    assert_eq!((guest.verdict, cpu.size, cpu.least), (Fits, Some(16.0), Some(1.0)));
     assert_eq!(cpu.no_advice, Some(NoAdvice::GainsNothing));
     assert_eq!(guest.next, []);
     let container = case(CONTAINER, 0.5, 400).assess();
@@ -269,11 +236,7 @@ fn a_managed_guest_is_judged_by_its_configured_size_and_its_maximum() {
     }
     for (since, most, verdict) in [(0, 4.0, Starved), (99, 8.0, Fits), (0, 8.0, Starved)] {
         nightly.cpu_maximum = Some((quarter(since), most));
-        assert_eq!(
-            nightly.assess().verdict,
-            verdict,
-            "{most} cores since {since}"
-        );
+        assert_eq!(nightly.assess().verdict, verdict, "{most} cores since {since}");
     }
 }
 
@@ -281,17 +244,10 @@ fn a_managed_guest_is_judged_by_its_configured_size_and_its_maximum() {
 fn a_guest_without_statistics_gets_no_memory_size() {
     let mut case = case(PLAIN, 1.5, 8190);
     case.reading.memory_need = Err("no driver".to_owned());
-    assert_eq!(
-        case.assess().verdict,
-        Starved,
-        "one failed reading hides no samples"
-    );
+    assert_eq!(case.assess().verdict, Starved, "one failed reading hides no samples");
     case.memory.truncate(WEEK as usize - 4);
     let guest = case.assess();
-    assert_eq!(
-        (guest.verdict, guest.memory.size, guest.freed_mib),
-        (Unknown, None, Mib::ZERO)
-    );
+    assert_eq!((guest.verdict, guest.memory.size, guest.freed_mib), (Unknown, None, Mib::ZERO));
 }
 
 #[test]
@@ -305,42 +261,20 @@ fn only_occupied_memory_is_freed_and_pinned_memory_not_live() {
     assert_eq!(freed(PLAIN, 1100), [0, 0]);
     assert_eq!(freed(PLAIN, 5536), [1440, 1440]);
     assert_eq!(freed(PLAIN, 9000), [4096, 4096]);
-    assert_eq!(
-        freed(&format!("{PLAIN}hostpci0: 0000:01:00\n"), 0),
-        [4096, 0]
-    );
+    assert_eq!(freed(&format!("{PLAIN}hostpci0: 0000:01:00\n"), 0), [4096, 0]);
 }
 
 #[test]
 fn the_size_suits_the_other_options_and_the_node() {
     for (config, cores, mib, least) in [
         (PLAIN, 0.3, 1000, [1.0, 1536.0]),
-        (
-            "cores: 4\nmemory: 8192\nostype: win11\n",
-            0.3,
-            1000,
-            [2.0, 4096.0],
-        ),
-        (
-            "cores: 4\nsockets: 2\nmemory: 8192\n",
-            1.5,
-            1000,
-            [4.0, 1536.0],
-        ),
+        ("cores: 4\nmemory: 8192\nostype: win11\n", 0.3, 1000, [2.0, 4096.0]),
+        ("cores: 4\nsockets: 2\nmemory: 8192\n", 1.5, 1000, [4.0, 1536.0]),
         ("cores: 12\nmemory: 8192\n", 12.0, 5000, [16.0, 7168.0]),
-        (
-            "cores: 2\nmemory: 512\nrootfs: local:1\n",
-            0.3,
-            510,
-            [1.0, 768.0],
-        ),
+        ("cores: 2\nmemory: 512\nrootfs: local:1\n", 0.3, 510, [1.0, 768.0]),
     ] {
         let guest = case(config, cores, mib).assess();
-        assert_eq!(
-            [guest.cpu.least, guest.memory.least],
-            least.map(Some),
-            "{config}"
-        );
+        assert_eq!([guest.cpu.least, guest.memory.least], least.map(Some), "{config}");
     }
 }
 
@@ -348,10 +282,7 @@ fn the_size_suits_the_other_options_and_the_node() {
 fn a_nearly_full_container_is_offered_more_memory() {
     let guest = case("cores: 2\nmemory: 2048\nrootfs: local:1\n", 0.5, 1900).assess();
     assert_eq!(guest.verdict, Fits);
-    assert_eq!(
-        guest.next[0].command,
-        "vm-autoscale manage 101 --max-memory 2688MiB"
-    );
+    assert_eq!(guest.next[0].command, "vm-autoscale manage 101 --max-memory 2688MiB");
 }
 
 #[test]
@@ -366,10 +297,7 @@ fn a_command_is_suggested_only_if_it_would_change_something() {
     without_tags.settings.select.tags.clear();
     assert_eq!(without_tags.commands(), ["rightsize 101"]);
 
-    for (pending, commands) in [
-        ("", &["prepare 101"][..]),
-        ("[PENDING]\ndelete: balloon\n", &[]),
-    ] {
+    for (pending, commands) in [("", &["prepare 101"][..]), ("[PENDING]\ndelete: balloon\n", &[])] {
         let mut silent = case(&format!("{PLAIN}balloon: 0\n{pending}"), 1.5, 1000);
         (silent.memory, silent.reading.memory_need) = (Vec::new(), Err("no balloon".to_owned()));
         assert_eq!(silent.commands(), commands);
@@ -449,13 +377,8 @@ fn a_guest_with_added_cores_gets_a_size_above_its_peak() {
     for (peak, size) in [(1.5, 2.0), (2.1, 5.0)] {
         for has in [2, 8] {
             let mut case = case("cores: 8\nvcpus: 2\nmemory: 8192\n", 0.5, 5000);
-            case.configured = case
-                .reading
-                .guest
-                .config
-                .as_ref()
-                .ok()
-                .map(|it| it.configured_options());
+            case.configured =
+                case.reading.guest.config.as_ref().ok().map(|it| it.configured_options());
             (case.cpu[9].peak, case.cpu[9].has) = (peak, 8.0);
             case.reading.cores = Some(Cores::whole(has));
             assert_eq!(case.assess().cpu.size, Some(size), "{peak} of {has} cores");
@@ -476,11 +399,7 @@ fn a_passing_rise_does_not_change_how_many_more_guests_fit() {
             };
             let report = NeedReport::new(quarter(WEEK), guest.node.clone(), vec![guest]);
             let more = MoreGuests::at_sufficient_sizes(&[&report], &[node], None).unwrap();
-            assert_eq!(
-                (more.count, more.each_mib),
-                (count, Mib(7680)),
-                "{needs} of {has} MiB"
-            );
+            assert_eq!((more.count, more.each_mib), (count, Mib(7680)), "{needs} of {has} MiB");
         }
     }
 }

@@ -95,24 +95,15 @@ impl Verdicts {
         ends_minute: bool,
     ) {
         // The recorder has judged the pressure, because it knows whether the guest has just shrunk.
-        let calm = |reading| GuestReading {
-            pressure: false,
-            ..reading
-        };
-        self.readings = readings
-            .into_iter()
-            .map(|it| (it.guest.id, calm(it)))
-            .collect();
+        let calm = |reading| GuestReading { pressure: false, ..reading };
+        self.readings = readings.into_iter().map(|it| (it.guest.id, calm(it))).collect();
         let now = Instant::now();
         if self.next_all.is_none_or(|next| next < now) {
             let next = self.next_all.map_or(now, |_| now + ALL_EVERY);
             (self.next_all, self.is_all_due) = (Some(next), true);
         }
         for guest in self.report.iter().flat_map(|report| &report.guests) {
-            let need = match (
-                self.readings.get(&guest.vmid),
-                snapshot.vms.get(&guest.vmid),
-            ) {
+            let need = match (self.readings.get(&guest.vmid), snapshot.vms.get(&guest.vmid)) {
                 (Some(reading), _) => reading.memory_need.as_ref().ok().copied(),
                 (None, view) => view
                     .and_then(|view| view.memory.need.value())
@@ -166,10 +157,7 @@ impl Verdicts {
                 managed: view.is_some(),
                 runs: view.map_or(others.contains(&guest.id), |it| it.power == Power::Running),
                 pressure: pressure_events(guest.id).map(|pressure_events| {
-                    pressure_events
-                        .iter()
-                        .map(|pressure_event| pressure_event.kind)
-                        .collect()
+                    pressure_events.iter().map(|pressure_event| pressure_event.kind).collect()
                 }),
             };
             self.compare(guest.id, basis);
@@ -179,18 +167,9 @@ impl Verdicts {
             let due = std::mem::take(&mut self.due);
             let mut guests = guests;
             guests.retain(|guest| is_all || due.contains(&guest.id));
-            let lasting = guests
-                .iter()
-                .map(|it| (it.id, pressure_events(it.id)))
-                .collect();
+            let lasting = guests.iter().map(|it| (it.id, pressure_events(it.id))).collect();
             let sources = Sources::new(layout.clone(), snapshot.node.clone(), snapshot.at, None);
-            self.start(
-                sources.with_lasting(lasting),
-                snapshot,
-                guests,
-                is_all,
-                account.cloned(),
-            );
+            self.start(sources.with_lasting(lasting), snapshot, guests, is_all, account.cloned());
         }
     }
 
@@ -261,10 +240,7 @@ impl Verdicts {
         let essence = |report: &NeedReport| {
             let of_guest = |guest: &GuestNeed| {
                 let needs = [&guest.cpu, &guest.memory].map(|it| (it.verdict, it.advised, it.size));
-                (
-                    guest.vmid,
-                    (guest.managed, guest.excluded, needs, guest.rightsized),
-                )
+                (guest.vmid, (guest.managed, guest.excluded, needs, guest.rightsized))
             };
             BTreeMap::from_iter(report.guests.iter().map(of_guest))
         };

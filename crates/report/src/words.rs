@@ -24,11 +24,7 @@ pub fn title(guest: &GuestNeed) -> String {
 /// `19 guests on pve1`.
 pub fn subject(report: &NeedReport) -> String {
     let nodes: Vec<&str> = report.nodes.iter().map(NodeName::as_str).collect();
-    format!(
-        "{} on {}",
-        counted(report.guests.len(), "guest"),
-        nodes.join(", ")
-    )
+    format!("{} on {}", counted(report.guests.len(), "guest"), nodes.join(", "))
 }
 
 /// `1 starved, 9 oversized, 6 fit`.
@@ -51,10 +47,7 @@ pub fn counts(report: &NeedReport) -> String {
 /// The result against the present sizes.
 pub fn summary(report: &NeedReport) -> Vec<String> {
     let totals = &report.totals;
-    let starved = report
-        .guests
-        .iter()
-        .filter(|guest| guest.verdict == SizeVerdict::Starved);
+    let starved = report.guests.iter().filter(|guest| guest.verdict == SizeVerdict::Starved);
     let mut lines = Vec::from_iter(starved.take(NAMED).map(|guest| {
         let lacking = Resource::ALL
             .into_iter()
@@ -77,14 +70,8 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     });
     lines.extend(match Vec::from_iter(tight).as_slice() {
         [] => None,
-        [guest] => Some(format!(
-            "{} has little memory left at its peak.",
-            title(guest)
-        )),
-        all => Some(format!(
-            "{} guests have little memory left at their peaks.",
-            all.len()
-        )),
+        [guest] => Some(format!("{} has little memory left at its peak.", title(guest))),
+        all => Some(format!("{} guests have little memory left at their peaks.", all.len())),
     });
     if totals.excess_mib > Mib::ZERO {
         lines.push(format!(
@@ -106,9 +93,9 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     lines.extend(match marks.filter(|done| done.is_pending()).count() {
         0 => None,
         1 => Some("The new size of 1 guest waits for a power cycle (`qm reboot`).".to_owned()),
-        pending => Some(format!(
-            "The new sizes of {pending} guests wait for power cycles (`qm reboot`)."
-        )),
+        pending => {
+            Some(format!("The new sizes of {pending} guests wait for power cycles (`qm reboot`)."))
+        }
     });
     lines
 }
@@ -136,10 +123,7 @@ fn gain(freed: Mib, live: Mib) -> Vec<String> {
     let by_agent =
         |part: &str| format!("The agent can reclaim {part} from managed VMs while they run.");
     vec![
-        format!(
-            "Of that, {} is occupied on the node, and resizing would free it.",
-            gib(freed)
-        ),
+        format!("Of that, {} is occupied on the node, and resizing would free it.", gib(freed)),
         match live {
             Mib::ZERO => "That takes a power cycle (`qm reboot`).".to_owned(),
             _ if live == freed => by_agent("all of it"),
@@ -155,11 +139,7 @@ pub fn gib(size: Mib) -> String {
 
 /// Cores or GiB, with two decimals below 1, and one from there on.
 pub fn number(resource: Resource, value: f64) -> String {
-    let value = if resource == Resource::Memory {
-        value / 1024.0
-    } else {
-        value
-    };
+    let value = if resource == Resource::Memory { value / 1024.0 } else { value };
     let scale = if value < 1.0 { 100.0 } else { 10.0 };
     ((value * scale).round() / scale).to_string()
 }
@@ -176,16 +156,9 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                 peak_and_days_of_data(resource, peak, need)
             ));
             if need.full_hours > 0.0 {
-                lines.push(format!(
-                    "used nearly all of it for {}",
-                    time(need.full_hours / 24.0)
-                ));
+                lines.push(format!("used nearly all of it for {}", time(need.full_hours / 24.0)));
             }
-            lines.extend(
-                need.pressure_events
-                    .iter()
-                    .map(|it| pressure_event(resource, it)),
-            );
+            lines.extend(need.pressure_events.iter().map(|it| pressure_event(resource, it)));
             if need.has_lasting(PressureKind::NodeMemoryLimit) {
                 lines.push(FREE_MEMORY_ON_NODE.to_owned());
             }
@@ -240,21 +213,13 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
 
 /// The minimum and the earlier peak, where they keep the size above the recent peak with headroom.
 pub fn floors(resource: Resource, need: &ResourceNeed) -> Vec<String> {
-    let minimum = need
-        .minimum
-        .map(|size| format!("its {}.min is {}", resource.key(), resource.amount(size)));
-    let earlier = need
-        .earlier_peak
-        .filter(|earlier| Some(earlier.size_without) < need.least);
-    let earlier = earlier
-        .filter(|_| resource == Resource::Memory)
-        .map(|earlier| {
-            let size = resource.amount(earlier.size_without);
-            format!(
-                "if the peak of {} is obsolete, set {size} in Proxmox VE",
-                day(earlier.at)
-            )
-        });
+    let minimum =
+        need.minimum.map(|size| format!("its {}.min is {}", resource.key(), resource.amount(size)));
+    let earlier = need.earlier_peak.filter(|earlier| Some(earlier.size_without) < need.least);
+    let earlier = earlier.filter(|_| resource == Resource::Memory).map(|earlier| {
+        let size = resource.amount(earlier.size_without);
+        format!("if the peak of {} is obsolete, set {size} in Proxmox VE", day(earlier.at))
+    });
     minimum.into_iter().chain(earlier).collect()
 }
 
@@ -299,16 +264,10 @@ pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
         ),
         NoAdvice::WasUnderPressure if need.unseen_kills.is_some() => format!(
             "keep this size: {} since the guest started",
-            counted(
-                usize::try_from(need.unseen_kills?).unwrap_or(usize::MAX),
-                "OOM kill"
-            )
+            counted(usize::try_from(need.unseen_kills?).unwrap_or(usize::MAX), "OOM kill")
         ),
         NoAdvice::WasUnderPressure => {
-            let sizes = need
-                .pressure_events
-                .iter()
-                .map(|pressure_event| pressure_event.size);
+            let sizes = need.pressure_events.iter().map(|pressure_event| pressure_event.size);
             let size = resource.amount(sizes.reduce(f64::max).or(need.has)?);
             format!("keep this size: the guest was starved at {size}")
         }
@@ -327,11 +286,7 @@ pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
 
 fn peak_and_days_of_data(resource: Resource, peak: f64, need: &ResourceNeed) -> String {
     let (peak, time) = (resource.amount(peak), time(need.days));
-    let cache = if resource == Resource::Memory {
-        " without page cache"
-    } else {
-        ""
-    };
+    let cache = if resource == Resource::Memory { " without page cache" } else { "" };
     if let Some(earlier) = need.earlier_peak {
         return format!("peak {peak}{cache} on {}", day(earlier.at));
     }
@@ -359,10 +314,7 @@ pub fn remarks(guest: &GuestNeed) -> Vec<String> {
         );
     }
     if guest.excess() > Mib::ZERO {
-        lines.push(format!(
-            "The guest has {} more memory than recommended.",
-            gib(guest.excess())
-        ));
+        lines.push(format!("The guest has {} more memory than recommended.", gib(guest.excess())));
         lines.extend(match (guest.kind, guest.freed_mib) {
             (GuestKind::Lxc, Mib::ZERO) => {
                 vec!["A lower limit frees nothing, but a failover needs that much less.".to_owned()]
@@ -381,10 +333,7 @@ pub fn remarks(guest: &GuestNeed) -> Vec<String> {
             let resized = done.resource(resource)?;
             let [from, to] = [resized.from, resized.to].map(|size| resource.amount(size));
             let pending = if resized.pending { " (pending)" } else { "" };
-            Some(format!(
-                "rightsize set {to}{pending} in place of {from} on {}.",
-                day(done.at)
-            ))
+            Some(format!("rightsize set {to}{pending} in place of {from} on {}.", day(done.at)))
         }));
     }
     if !guest.pending.is_empty() {

@@ -99,10 +99,9 @@ async fn keep_current(
                     return;
                 }
             }
-            Err(e) => tracing::warn!(
-                "{}; the previous certificate stays in use",
-                unusable(&new, &e)
-            ),
+            Err(e) => {
+                tracing::warn!("{}; the previous certificate stays in use", unusable(&new, &e))
+            }
         }
 
         // Remember an unusable certificate too, so that it causes only one warning.
@@ -131,10 +130,7 @@ fn unusable(pem: &str, why: &ErrorStack) -> String {
 }
 
 fn file(pem: &str) -> &str {
-    pem.lines()
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches("# ")
+    pem.lines().next().unwrap_or_default().trim_start_matches("# ")
 }
 
 /// Creates the TLS configuration for TLS 1.2 and 1.3, with the certificate, its chain and its key.

@@ -27,22 +27,14 @@ macro_rules! library {
 /// The entry of one of the page's own scripts.
 macro_rules! script {
     ($file:literal) => {
-        (
-            concat!("/", $file),
-            SCRIPT,
-            include_bytes!(concat!("page/", $file)),
-        )
+        (concat!("/", $file), SCRIPT, include_bytes!(concat!("page/", $file)))
     };
 }
 
 /// The path, the type and the text of each file.
 const FILES: &[(&str, &str, &[u8])] = &[
     ("/", HTML, include_bytes!("page/index.html")),
-    (
-        "/icon.svg",
-        "image/svg+xml",
-        include_bytes!("page/icon.svg"),
-    ),
+    ("/icon.svg", "image/svg+xml", include_bytes!("page/icon.svg")),
     ("/style.css", STYLE, include_bytes!("page/style.css")),
     script!("actions.js"),
     script!("advice.js"),
@@ -77,30 +69,15 @@ const FILES: &[(&str, &str, &[u8])] = &[
     script!("unmanaged.js"),
     script!("verdicts.js"),
     ("/htm.js", SCRIPT, library!("htm/dist/htm.mjs")),
-    (
-        "/preact-core.js",
-        SCRIPT,
-        library!("preact/dist/preact.mjs"),
-    ),
-    (
-        "/preact-hooks.js",
-        SCRIPT,
-        library!("preact/hooks/dist/hooks.mjs"),
-    ),
-    (
-        "/uplot.js",
-        SCRIPT,
-        library!("uplot/dist/uPlot.iife.min.js"),
-    ),
+    ("/preact-core.js", SCRIPT, library!("preact/dist/preact.mjs")),
+    ("/preact-hooks.js", SCRIPT, library!("preact/hooks/dist/hooks.mjs")),
+    ("/uplot.js", SCRIPT, library!("uplot/dist/uPlot.iife.min.js")),
     ("/uplot.css", STYLE, library!("uplot/dist/uPlot.min.css")),
 ];
 
 /// The packages that scripts import by name, and their files.
-const PACKAGES: [(&str, &str); 3] = [
-    ("htm", "htm.js"),
-    ("preact", "preact-core.js"),
-    ("preact/hooks", "preact-hooks.js"),
-];
+const PACKAGES: [(&str, &str); 3] =
+    [("htm", "htm.js"), ("preact", "preact-core.js"), ("preact/hooks", "preact-hooks.js")];
 
 /// The files, prepared for sending.
 pub(super) struct Page(HashMap<&'static str, File>);
@@ -148,14 +125,13 @@ impl Page {
             .and_then(|tags| tags.to_str().ok())
             // A proxy that compresses the file marks its tag as weak.
             .is_some_and(|tags| {
-                tags.split(',')
-                    .any(|tag| tag.trim().trim_start_matches("W/") == file.tag)
+                tags.split(',').any(|tag| tag.trim().trim_start_matches("W/") == file.tag)
             });
         let response = match (has, accepts_gzip(headers)) {
             (true, _) => response.status(StatusCode::NOT_MODIFIED).body(Bytes::new()),
-            (false, true) => response
-                .header(CONTENT_ENCODING, "gzip")
-                .body(file.compressed.clone()),
+            (false, true) => {
+                response.header(CONTENT_ENCODING, "gzip").body(file.compressed.clone())
+            }
             (false, false) => response.body(file.plain.clone()),
         };
         response.ok()
@@ -197,9 +173,7 @@ fn with_paths(mut script: String) -> String {
 
 /// Whether the sender of `headers` accepts gzip, as every browser does.
 pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let accepts = headers
-        .get(ACCEPT_ENCODING)
-        .and_then(|value| value.to_str().ok());
+    let accepts = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
     accepts.is_some_and(|accepts| accepts.split(',').any(|one| one.trim() == "gzip"))
 }
 
@@ -219,11 +193,7 @@ mod tests {
 
     #[test]
     fn the_page_stays_light() {
-        let weight: usize = Page::new()
-            .0
-            .values()
-            .map(|file| file.compressed.len())
-            .sum();
+        let weight: usize = Page::new().0.values().map(|file| file.compressed.len()).sum();
         println!("the page weighs {weight} bytes");
         assert!(weight <= BUDGET, "{weight} bytes");
     }
@@ -236,19 +206,12 @@ mod tests {
             let named = |mark: &str| -> Vec<String> {
                 let after = text.split(mark).skip(1);
                 after
-                    .map(|rest| {
-                        rest.split(['"', '\''])
-                            .next()
-                            .unwrap_or_default()
-                            .to_owned()
-                    })
+                    .map(|rest| rest.split(['"', '\'']).next().unwrap_or_default().to_owned())
                     .collect()
             };
             let from = named("from './").into_iter().map(|file| format!("/{file}"));
-            let linked = named("href=\"")
-                .into_iter()
-                .chain(named("src=\""))
-                .map(|file| format!("/{file}"));
+            let linked =
+                named("href=\"").into_iter().chain(named("src=\"")).map(|file| format!("/{file}"));
             for file in from.chain(linked.filter(|_| *path == "/")) {
                 assert!(page.0.contains_key(file.as_str()), "{path} names {file}");
             }
@@ -259,10 +222,7 @@ mod tests {
     fn only_lines_without_code_are_emptied() {
         let comments = "// a\n/** b */\n  /**\n   * c\n   */\n";
         let code = "/*! licence */\n/** d */ e(/** f */\n  * g); // h\n";
-        assert_eq!(
-            without_comments(&format!("{comments}{code}")),
-            format!("\n\n\n\n\n{code}")
-        );
+        assert_eq!(without_comments(&format!("{comments}{code}")), format!("\n\n\n\n\n{code}"));
         assert_eq!(without_comments("  <p>\n  a: 1\n"), "<p>\n  a: 1\n");
     }
 
@@ -274,10 +234,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(IF_NONE_MATCH, first.headers()[ETAG].clone());
         let second = page.get("/main.js", &headers).unwrap();
-        assert_eq!(
-            (second.status(), second.body().len()),
-            (StatusCode::NOT_MODIFIED, 0)
-        );
+        assert_eq!((second.status(), second.body().len()), (StatusCode::NOT_MODIFIED, 0));
         assert!(page.get("/../main.js", &headers).is_none());
     }
 }

@@ -141,11 +141,7 @@ pub(super) async fn pass_on(
         let whole = whole.map_err(|_| PassError::Silent)??.to_bytes();
         full_body(compress(&whole, Compression::fast()))
     } else {
-        BodyWithPermit {
-            body,
-            _place: place,
-        }
-        .boxed()
+        BodyWithPermit { body, _place: place }.boxed()
     };
     let mut response = response.body(body).unwrap_or_default();
     if is_compressed {
@@ -167,11 +163,7 @@ async fn request_for_agent(
     // A proxy can send any body in chunks. The agent gets it in one piece, with its length.
     let body = timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await;
     let body = body.map_err(|_| PassError::Slow)?.map_err(|e| {
-        if e.is::<LengthLimitError>() {
-            PassError::TooLarge
-        } else {
-            PassError::Malformed
-        }
+        if e.is::<LengthLimitError>() { PassError::TooLarge } else { PassError::Malformed }
     })?;
     let mut asked = Request::new(Full::new(body.to_bytes()));
     *asked.method_mut() = head.method;

@@ -171,10 +171,7 @@ async fn serve_requests(
     const HANDSHAKE: u8 = 22;
     if first != [HANDSHAKE] {
         let redirect = service_fn(|request| ready(Ok::<_, Infallible>(to_tls(&request))));
-        return Ok(http
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), redirect)
-            .await?);
+        return Ok(http.keep_alive(false).serve_connection(TokioIo::new(stream), redirect).await?);
     }
 
     let ssl = Ssl::new(certificate.borrow().context())?;
@@ -183,9 +180,7 @@ async fn serve_requests(
     let service = service_fn(|request| async {
         let mut response = answer(shared, peer, request).await;
         for (name, value) in GUARDS {
-            response
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         Ok::<_, Infallible>(response)
     });
@@ -221,9 +216,7 @@ async fn answer(
             _ => StatusCode::TOO_MANY_REQUESTS,
         };
         let mut refused = problem(status, "too-many", "too many requests, wait a moment");
-        refused
-            .headers_mut()
-            .insert(RETRY_AFTER, HeaderValue::from_static("5"));
+        refused.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("5"));
         return refused;
     }
 
@@ -232,9 +225,7 @@ async fn answer(
         let answered = pass_on(&shared.options.socket, request, from, &shared.agent).await;
         let mut response =
             answered.unwrap_or_else(|e| problem(e.status(), e.code(), &e.to_string()));
-        response
-            .headers_mut()
-            .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return response;
     }
     if let Some(page) = with_slash {
@@ -246,11 +237,7 @@ async fn answer(
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     match shared.page.get(path, request.headers()) {
         Some(file) if is_read => file.map(full_body),
-        Some(_) => problem(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method-not-allowed",
-            "use GET",
-        ),
+        Some(_) => problem(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "use GET"),
         None if is_forwarded(&request) => problem(
             StatusCode::NOT_FOUND,
             "not-found",
@@ -262,11 +249,7 @@ async fn answer(
 
 /// The address of the sender: the one that a trusted proxy reports, or else the peer.
 fn sender<T>(proxies: &[IpAddr], peer: IpAddr, request: &Request<T>) -> IpAddr {
-    let last = request
-        .headers()
-        .get_all("x-forwarded-for")
-        .iter()
-        .next_back();
+    let last = request.headers().get_all("x-forwarded-for").iter().next_back();
     let client = last.and_then(|all| all.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
     match client {
         Some(client) if proxies.contains(&peer) => IpAddr::to_canonical(&client),
@@ -287,21 +270,14 @@ fn host<T>(request: &Request<T>) -> Option<(&str, &str)> {
         return None;
     }
     let end = host.rfind(']').map_or(0, |end| end + 1);
-    let name = host[end..]
-        .find(':')
-        .map_or(host, |colon| &host[..end + colon]);
+    let name = host[end..].find(':').map_or(host, |colon| &host[..end + colon]);
     Some((host, name))
 }
 
 /// The URL of the login page of Proxmox VE: the configured one, or else port 8006 of the same host.
 fn login<T>(shared: &ServerContext, request: &Request<T>) -> String {
     let own = || host(request).map(|(_, name)| format!("https://{name}:8006/"));
-    shared
-        .options
-        .login_url
-        .clone()
-        .or_else(own)
-        .unwrap_or_else(|| "/".to_owned())
+    shared.options.login_url.clone().or_else(own).unwrap_or_else(|| "/".to_owned())
 }
 
 fn to_tls<T>(request: &Request<T>) -> Response<ResponseBody> {
@@ -328,9 +304,8 @@ fn redirect(to: &str) -> Response<ResponseBody> {
 
 /// An error in the format of the agent's API.
 fn problem(status: StatusCode, code: &str, message: &str) -> Response<ResponseBody> {
-    let mut response = Response::new(full_body(
-        json!({ "message": message, "code": code }).to_string(),
-    ));
+    let mut response =
+        Response::new(full_body(json!({ "message": message, "code": code }).to_string()));
     *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
@@ -338,9 +313,7 @@ fn problem(status: StatusCode, code: &str, message: &str) -> Response<ResponseBo
 }
 
 pub(super) fn full_body(body: impl Into<Bytes>) -> ResponseBody {
-    Full::new(body.into())
-        .map_err(|never| match never {})
-        .boxed()
+    Full::new(body.into()).map_err(|never| match never {}).boxed()
 }
 
 #[cfg(test)]
@@ -351,11 +324,7 @@ mod tests {
         let add = |request: hyper::http::request::Builder, (name, value): &(&str, &str)| {
             request.header(*name, *value)
         };
-        headers
-            .iter()
-            .fold(Request::get("/"), add)
-            .body(())
-            .unwrap()
+        headers.iter().fold(Request::get("/"), add).body(()).unwrap()
     }
 
     #[test]
@@ -369,11 +338,7 @@ mod tests {
             ("a@evil.example", None),
             ("evil.example/x", None),
         ] {
-            assert_eq!(
-                host(&request(&[("host", sent)])).map(|(_, name)| name),
-                name,
-                "{sent}"
-            );
+            assert_eq!(host(&request(&[("host", sent)])).map(|(_, name)| name), name, "{sent}");
         }
     }
 

@@ -61,10 +61,7 @@ impl Visitors {
             return None;
         }
         one.connections += 1;
-        Some(Visit {
-            visitors: Arc::clone(self),
-            from,
-        })
+        Some(Visit { visitors: Arc::clone(self), from })
     }
 
     /// Whether `from` may send another request with the cost `cost`.
@@ -88,11 +85,7 @@ impl Visitors {
 }
 
 fn entry(all: &mut HashMap<IpAddr, Visitor>, from: IpAddr, now: Instant) -> &mut Visitor {
-    all.entry(from).or_insert(Visitor {
-        connections: 0,
-        remaining_requests: BURST,
-        at: now,
-    })
+    all.entry(from).or_insert(Visitor { connections: 0, remaining_requests: BURST, at: now })
 }
 
 impl Drop for Visit {
@@ -126,22 +119,16 @@ mod tests {
     fn one_address_cannot_take_every_connection() {
         let visitors = Arc::new(Visitors::default());
         let enter = |from: &str| visitors.enter(address(from), false);
-        let mut visits: Vec<Visit> = (0..CONNECTIONS_PER_CLIENT)
-            .filter_map(|_| enter("192.0.2.1"))
-            .collect();
+        let mut visits: Vec<Visit> =
+            (0..CONNECTIONS_PER_CLIENT).filter_map(|_| enter("192.0.2.1")).collect();
         assert_eq!(visits.len(), CONNECTIONS_PER_CLIENT);
         assert!(enter("192.0.2.1").is_none());
         assert!(enter("192.0.2.2").is_some());
         visits.pop();
         assert!(enter("192.0.2.1").is_some(), "a place is free again");
-        let of_customer: Vec<Visit> = (0..50)
-            .filter_map(|i| enter(&format!("2001:db8::{i}")))
-            .collect();
-        assert_eq!(
-            of_customer.len(),
-            CONNECTIONS_PER_CLIENT,
-            "addresses of one network"
-        );
+        let of_customer: Vec<Visit> =
+            (0..50).filter_map(|i| enter(&format!("2001:db8::{i}"))).collect();
+        assert_eq!(of_customer.len(), CONNECTIONS_PER_CLIENT, "addresses of one network");
         let through_proxy = (0..50).filter_map(|_| visitors.enter(address("192.0.2.9"), true));
         assert_eq!(through_proxy.collect::<Vec<_>>().len(), 50);
     }

@@ -92,10 +92,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     progress.end();
     let report = BacktestReport::from_vms(reports, sources.notes);
     let exit = show(format, &report, || {
-        wrapped(
-            &text::text(&report, terminal_width()),
-            terminal_width().max(80),
-        )
+        wrapped(&text::text(&report, terminal_width()), terminal_width().max(80))
     });
     if let Some(file) = &args.html {
         let page = page::page(&report, &origin(layout))?;
@@ -111,13 +108,8 @@ fn origin(layout: &Layout) -> String {
         // The machine is not a node.
         Err(_) => String::new(),
     };
-    let now = jiff::ZonedDateTime::now()
-        .strftime("%Y-%m-%d %H:%M %:z")
-        .to_string();
-    format!(
-        "Made{node} by vm-autoscale {}, {now}",
-        env!("CARGO_PKG_VERSION")
-    )
+    let now = jiff::ZonedDateTime::now().strftime("%Y-%m-%d %H:%M %:z").to_string();
+    format!("Made{node} by vm-autoscale {}, {now}", env!("CARGO_PKG_VERSION"))
 }
 
 /// Checks before a long run that `file` can be written. Changes nothing.
@@ -133,19 +125,10 @@ fn check_writable(file: &Path) -> Result<(), std::io::Error> {
 
 /// Reads the histories that the arguments name.
 fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, Failure> {
-    let methods = MethodOverrides {
-        cpu: args.cpu_method,
-        memory: args.memory_method,
-    };
+    let methods = MethodOverrides { cpu: args.cpu_method, memory: args.memory_method };
     if !args.trace.is_empty() {
         let (options, profile) = ((&args.reading).into(), args.profile.as_deref());
-        return Ok(sources::from_files(
-            &args.trace,
-            &options,
-            profile,
-            methods,
-            settings,
-        )?);
+        return Ok(sources::from_files(&args.trace, &options, profile, methods, settings)?);
     }
     let (guests, left_out) = selected_guests(args, layout)?;
     let progress = progress::Progress::new(guests.len(), "record");
@@ -179,10 +162,7 @@ fn selected_guests(args: &Args, layout: &Layout) -> Result<(Vec<VmId>, Vec<Strin
         (false, _) => {}
     }
     notes.extend(elsewhere.iter().map(|guest| {
-        format!(
-            "{guest} is on node {}; only that node has the agent's samples of it.",
-            guest.node
-        )
+        format!("{guest} is on node {}; only that node has the agent's samples of it.", guest.node)
     }));
     Ok((guests, notes))
 }

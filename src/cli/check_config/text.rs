@@ -97,17 +97,9 @@ pub(super) fn print_heading(
                     for_terminal(&format!("{} {id}: {}\n", guest.kind, range.text)).as_bytes(),
                 )?;
             }
-            writeln!(
-                out,
-                "\nSettings of {} {id} while it is managed:",
-                guest.kind
-            )?;
+            writeln!(out, "\nSettings of {} {id} while it is managed:", guest.kind)?;
             if guest.limits.has_values() {
-                writeln!(
-                    out,
-                    "(`manage` or `limits` overrides these settings: {})",
-                    guest.limits
-                )?;
+                writeln!(out, "(`manage` or `limits` overrides these settings: {})", guest.limits)?;
             }
             let mut excluded = loaded.settings.select.exclude.iter();
             if excluded.any(|entry| entry.includes_id(id)) {
@@ -158,31 +150,19 @@ pub(super) fn print_windows(
         return Ok(());
     }
     let clock = zone.clock(at);
-    writeln!(
-        out,
-        "\nWindows of the schedule (time zone {zone}, now {clock}):"
-    )?;
+    writeln!(out, "\nWindows of the schedule (time zone {zone}, now {clock}):")?;
     let width = |text: &dyn Fn(&EffectiveWindow) -> String| {
         let widths = windows.iter().map(|w| text(w).chars().count());
         widths.max().unwrap_or(0).min(COLUMN)
     };
-    let (names, times) = (
-        width(&|w| w.window.name.clone()),
-        width(&|w| w.window.to_string()),
-    );
+    let (names, times) = (width(&|w| w.window.name.clone()), width(&|w| w.window.to_string()));
     for scheduled in windows {
         let (name, when) = (&scheduled.window.name, scheduled.window.to_string());
         let (style, open) = match scheduled.open_until {
-            Some(until) => (
-                Style::new().bold(),
-                format!("; open until {}", zone.clock(until)),
-            ),
+            Some(until) => (Style::new().bold(), format!("; open until {}", zone.clock(until))),
             None => (Style::new().dimmed(), String::new()),
         };
-        let (sets, from) = (
-            config::overrides_text(&scheduled.window.sets),
-            &scheduled.from,
-        );
+        let (sets, from) = (config::overrides_text(&scheduled.window.sets), &scheduled.from);
         let line =
             format!("  {style}{name:names$}  {when:times$}  {sets}{open}{style:#}  {from}\n");
         out.write_all(for_terminal(&line).as_bytes())?;

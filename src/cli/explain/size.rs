@@ -22,9 +22,7 @@ pub(super) fn lines(
 ) -> Vec<String> {
     let options = configured.map(|it| &it.options);
     let overhead = configured.map_or(Mib::ZERO, |it| it.overhead);
-    let full = vm
-        .configured_memory
-        .or(options.map(ConfiguredOptions::most_memory));
+    let full = vm.configured_memory.or(options.map(ConfiguredOptions::most_memory));
     let memory = full.map(|full| full.saturating_sub(overhead));
     let cpu = options.and_then(|options| match vm.cpu.method {
         Some(Method::Vcpus | Method::Cores) => options.cpu_size(),
@@ -58,23 +56,15 @@ fn sentence(
     if has == configured {
         return format!("all of its configured {configured}");
     }
-    let difference = state
-        .resource
-        .amount((has.value() - configured.value()).abs());
+    let difference = state.resource.amount((has.value() - configured.value()).abs());
     let cause = match state.resource {
         Resource::Cpu => cause_of_cpu(state, has, configured, events),
-        Resource::Memory => vm
-            .memory_target
-            .as_ref()
-            .and_then(|target| target.reason.as_ref()),
+        Resource::Memory => vm.memory_target.as_ref().and_then(|target| target.reason.as_ref()),
     };
     if has.value() > configured.value() {
         let why =
             cause.map(|reason| format!("; the agent has added {difference}{}", because(reason)));
-        return format!(
-            "{has}, more than its configured {configured}{}",
-            why.unwrap_or_default()
-        );
+        return format!("{has}, more than its configured {configured}{}", why.unwrap_or_default());
     }
     let minimum = options
         .and_then(|options| options.balloon)
@@ -92,10 +82,7 @@ fn sentence(
                 Reason::Reclaimable { .. } | Reason::ReclaimedForNode { .. }
             ) =>
         {
-            format!(
-                "; the agent has reclaimed {difference}{}",
-                because(&state.reason)
-            )
+            format!("; the agent has reclaimed {difference}{}", because(&state.reason))
         }
         (Resource::Cpu, Some(reason)) => {
             format!("; the agent has removed {difference}{}", because(reason))
@@ -134,13 +121,9 @@ fn cause_of_cpu<'a>(
         .map(|done| &done.change)
         .take_while(|change| direction(configured, change.to) == away)
         .find(|change| direction(change.from, change.to) == away);
-    let is_reclaimed = matches!(
-        state.reason,
-        Reason::Reclaimable { .. } | Reason::ReclaimedForNode { .. }
-    );
-    found
-        .map(|change| &change.reason)
-        .or((is_reclaimed && away.is_lt()).then_some(&state.reason))
+    let is_reclaimed =
+        matches!(state.reason, Reason::Reclaimable { .. } | Reason::ReclaimedForNode { .. });
+    found.map(|change| &change.reason).or((is_reclaimed && away.is_lt()).then_some(&state.reason))
 }
 
 /// The end of the sentence about a change. It is empty for a rare reason, which the list of changes has in full.

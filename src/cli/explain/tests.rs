@@ -19,12 +19,7 @@ fn a_growing_vm_is_explained_with_its_figures() {
     let change = Event {
         at: NOW - std::time::Duration::from_secs(300),
         node: state.node.clone(),
-        vm: Some(VmRef {
-            id: vm.vmid,
-            name: vm.name.clone(),
-            tags: Vec::new(),
-            kind: vm.kind,
-        }),
+        vm: Some(VmRef { id: vm.vmid, name: vm.name.clone(), tags: Vec::new(), kind: vm.kind }),
         kind: EventKind::Changed(Box::new(done(vm, Outcome::Applied, 300))),
     };
     let many = wrapped(&explanation(102, &vec![change.clone(); 20]), 80);
@@ -46,16 +41,11 @@ fn only_a_floor_that_overrules_the_policy_is_shown() {
         overrules,
     };
     let mut state = state();
-    state.vms[1].memory.bounds = vec![
-        floor(6144.0, BoundCause::Rise, true),
-        floor(2048.0, BoundCause::Hint, false),
-    ];
+    state.vms[1].memory.bounds =
+        vec![floor(6144.0, BoundCause::Rise, true), floor(2048.0, BoundCause::Hint, false)];
     let text = text(&state, &state.vms[1], &[], NOW);
     let rules = Vec::from_iter(text.lines().filter(|line| line.starts_with("  rule ")));
-    assert_eq!(
-        rules,
-        ["  rule       at least 6 GiB, because the need is rising"]
-    );
+    assert_eq!(rules, ["  rule       at least 6 GiB, because the need is rising"]);
 }
 
 #[test]
@@ -74,10 +64,7 @@ fn a_recommendation_names_the_command_that_applies_it() {
 fn a_recommendation_reports_whether_its_size_is_only_a_first_step() {
     let cores = |cores| Some(Resource::Cpu.amount(cores));
     for (upper, expected) in [
-        (
-            cores(7.0),
-            "at least 3 cores for the last 10 minutes, 7 cores for the last 24 hours",
-        ),
+        (cores(7.0), "at least 3 cores for the last 10 minutes, 7 cores for the last 24 hours"),
         (
             None,
             "at least 3 cores; the VM used its whole allocation, so it can need more after this change",
@@ -97,10 +84,7 @@ fn a_recommendation_reports_whether_its_size_is_only_a_first_step() {
         let recommended = state.vms[3].recommendations().next().unwrap();
         assert_eq!(recommended.first_step, upper.is_none());
         let text = text(&state, &state.vms[3], &[], NOW);
-        assert!(
-            text.contains(&format!("  enough     {expected}\n")),
-            "{text}"
-        );
+        assert!(text.contains(&format!("  enough     {expected}\n")), "{text}");
     }
 }
 
@@ -175,9 +159,7 @@ fn a_scale_up_for_the_page_cache_is_explained_by_its_rule_also_at_a_limit() {
     let mut state = state();
     let most = Resource::Memory.amount(4096.0);
     state.vms[1].memory.reason = Reason::CutShort {
-        why: Box::new(Reason::CacheTooSmall {
-            reads: Resource::Memory.amount(8.0),
-        }),
+        why: Box::new(Reason::CacheTooSmall { reads: Resource::Memory.amount(8.0) }),
         wanted: Resource::Memory.amount(6144.0),
         by: vm_autoscale_model::GrowthLimit::Maximum(most),
     };
@@ -191,10 +173,7 @@ fn the_first_lines_compare_with_the_configured_size_and_name_only_a_known_cause(
         let options = vm_autoscale_pve::VmConfig::parse(config).configured_options();
         size::lines(
             vm,
-            Some(&size::Configured {
-                options,
-                overhead: vm_autoscale_model::Mib::ZERO,
-            }),
+            Some(&size::Configured { options, overhead: vm_autoscale_model::Mib::ZERO }),
             &[],
         )
     };

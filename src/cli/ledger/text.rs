@@ -7,29 +7,16 @@ use vm_autoscale_model::{Command, Event, EventKind};
 
 /// The heading, the customers or the lines, and the notes.
 pub(super) fn bill(ledger: &Ledger, by: Option<CustomerKey>, by_day: bool) -> String {
-    let Ledger {
-        node,
-        from,
-        to,
-        zone,
-        ..
-    } = ledger;
+    let Ledger { node, from, to, zone, .. } = ledger;
     let days = (ledger.month.clone()).unwrap_or_else(|| format!("{from} to {to}"));
-    let others: Vec<&str> = ledger
-        .other_nodes
-        .iter()
-        .map(|node| node.as_str())
-        .collect();
+    let others: Vec<&str> = ledger.other_nodes.iter().map(|node| node.as_str()).collect();
     let nodes = if others.is_empty() {
         format!("node {node}")
     } else {
         format!("nodes {node}, {}", others.join(", "))
     };
     let width = terminal_width();
-    let mut parts = vec![wrapped(
-        &format!("{days} on {nodes}, in the time zone {zone}\n"),
-        width,
-    )];
+    let mut parts = vec![wrapped(&format!("{days} on {nodes}, in the time zone {zone}\n"), width)];
     parts.push(match by {
         _ if ledger.lines.is_empty() => "The ledger has no entries for this time.\n".to_owned(),
         Some(key) => customers(ledger, key, width),
@@ -48,21 +35,11 @@ fn customers(ledger: &Ledger, key: CustomerKey, width: usize) -> String {
     };
     let row = |name: String, total: &Total| {
         let [cores, memory, _, unseen] = total.in_hours();
-        [
-            name,
-            cores,
-            memory,
-            unseen,
-            total.unmanaged_hours(),
-            cost(total),
-        ]
+        [name, cores, memory, unseen, total.unmanaged_hours(), cost(total)]
     };
     let mut rows = Vec::new();
     for customer in &ledger.customers {
-        rows.push(row(
-            customer.name.as_deref().unwrap_or(nobody).to_owned(),
-            &customer.total,
-        ));
+        rows.push(row(customer.name.as_deref().unwrap_or(nobody).to_owned(), &customer.total));
         for guest in &customer.guests {
             rows.push(row(
                 format!("- {} {}", guest.kind.number(guest.vmid), guest.name),
@@ -71,29 +48,15 @@ fn customers(ledger: &Ledger, key: CustomerKey, width: usize) -> String {
         }
     }
     rows.push(row("total".to_owned(), &ledger.total));
-    let headings = [
-        first,
-        "CORE-HOURS",
-        "GiB-HOURS",
-        "NOT SEEN",
-        "NOT MANAGED",
-        &cost_heading(ledger),
-    ];
+    let headings =
+        [first, "CORE-HOURS", "GiB-HOURS", "NOT SEEN", "NOT MANAGED", &cost_heading(ledger)];
     table(headings, &rows, width)
 }
 
 fn lines(ledger: &Ledger, by_day: bool, width: usize) -> String {
     let row = |first: String, plan: &str, total: &Total| {
         let [cores, memory, ran, unseen] = total.in_hours();
-        [
-            first,
-            plan.to_owned(),
-            cores,
-            memory,
-            ran,
-            unseen,
-            cost(total),
-        ]
+        [first, plan.to_owned(), cores, memory, ran, unseen, cost(total)]
     };
     let mut rows = Vec::new();
     for line in &ledger.lines {
@@ -107,37 +70,15 @@ fn lines(ledger: &Ledger, by_day: bool, width: usize) -> String {
         }
         rows.push(match line.total.unmanaged {
             0 => row(first, &line.plan, &line.total),
-            _ => [
-                &first,
-                "not managed",
-                "-",
-                "-",
-                &line.total.unmanaged_hours(),
-                "-",
-                "-",
-            ]
-            .map(str::to_owned),
+            _ => [&first, "not managed", "-", "-", &line.total.unmanaged_hours(), "-", "-"]
+                .map(str::to_owned),
         });
     }
     let ran = ledger.total.seconds + ledger.total.unmanaged;
-    rows.push(row(
-        "total".to_owned(),
-        "",
-        &Total {
-            seconds: ran,
-            ..ledger.total
-        },
-    ));
+    rows.push(row("total".to_owned(), "", &Total { seconds: ran, ..ledger.total }));
     let first = if by_day { "DAY" } else { "VM" };
-    let headings = [
-        first,
-        "PLAN",
-        "CORE-HOURS",
-        "GiB-HOURS",
-        "RAN",
-        "NOT SEEN",
-        &cost_heading(ledger),
-    ];
+    let headings =
+        [first, "PLAN", "CORE-HOURS", "GiB-HOURS", "RAN", "NOT SEEN", &cost_heading(ledger)];
     table(headings, &rows, width)
 }
 
@@ -146,9 +87,7 @@ fn table<const N: usize>(headings: [&str; N], rows: &[[String; N]], width: usize
     /// The width of a date.
     const NARROWEST: usize = 10;
     let widest = |at: usize| {
-        rows.iter()
-            .map(|row| row[at].chars().count())
-            .fold(headings[at].len(), usize::max)
+        rows.iter().map(|row| row[at].chars().count()).fold(headings[at].len(), usize::max)
     };
     let others: usize = (1..N).map(|at| widest(at) + 2).sum();
     let mut columns = headings.map(|heading| (heading, usize::MAX));
@@ -165,9 +104,7 @@ fn cost_heading(ledger: &Ledger) -> String {
 }
 
 fn cost(total: &Total) -> String {
-    total
-        .cost
-        .map_or("no price".to_owned(), |cost| cost.to_string())
+    total.cost.map_or("no price".to_owned(), |cost| cost.to_string())
 }
 
 /// The hints as a table below the ledger.
@@ -175,25 +112,13 @@ pub(super) fn hints(events: &[Event]) -> String {
     if events.is_empty() {
         return String::new();
     }
-    let columns = [
-        ("HINT", 20),
-        ("AT LEAST", 24),
-        ("FOR", 8),
-        ("BY", 24),
-        ("REASON", 200),
-    ];
+    let columns = [("HINT", 20), ("AT LEAST", 24), ("FOR", 8), ("BY", 24), ("REASON", 200)];
     let mut table = Table::new(&columns);
     for event in events {
         let EventKind::Command(record) = &event.kind else {
             continue;
         };
-        let Command::Hint {
-            at_least,
-            lasts,
-            reason,
-            ..
-        } = &record.order
-        else {
+        let Command::Hint { at_least, lasts, reason, .. } = &record.order else {
             continue;
         };
         let sizes: Vec<String> = at_least.iter().map(ToString::to_string).collect();

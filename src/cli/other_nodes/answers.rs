@@ -58,11 +58,7 @@ impl Answers {
             format,
             shape,
             data: Value::Null,
-            exit: if failures.is_empty() {
-                Exit::Done
-            } else {
-                Exit::Failed
-            },
+            exit: if failures.is_empty() { Exit::Done } else { Exit::Failed },
             failures,
             unanswered: Vec::new(),
             has_text: false,

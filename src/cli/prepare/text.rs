@@ -14,11 +14,7 @@ use vm_autoscale_model::{Amount, Span, Start, VmId};
 pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
     let mut text = prepared::text(args.flags(), prepared);
     if prepared.has_changes() && !prepared.done {
-        let flag = if args.deflate_on_oom {
-            " --deflate-on-oom"
-        } else {
-            ""
-        };
+        let flag = if args.deflate_on_oom { " --deflate-on-oom" } else { "" };
         text += &format!(
             "Nothing was changed. `vm-autoscale prepare {}{flag} --yes` changes these settings.\n",
             prepared.vmid
@@ -32,10 +28,7 @@ pub(super) fn of_many(args: &Args, selected: &[SelectedGuest], result: &Prepared
     let mut by_remark: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for prepared in &result.guests {
         for remark in remarks(prepared) {
-            by_remark
-                .entry(remark)
-                .or_default()
-                .push(prepared.vmid.to_string());
+            by_remark.entry(remark).or_default().push(prepared.vmid.to_string());
         }
     }
     for ((label, remark), guests) in by_remark {
@@ -52,22 +45,14 @@ pub(in crate::cli) fn shared_notes<'a>(guests: impl Iterator<Item = &'a Prepared
     for (vm, note) in guests.filter_map(|guest| Some((guest.vmid, guest.notes.first()?))) {
         by_note.entry(note).or_default().push(vm);
     }
-    by_note
-        .iter()
-        .map(|(note, vms)| format!("For {}: {note}\n", ranges(vms)))
-        .collect()
+    by_note.iter().map(|(note, vms)| format!("For {}: {note}\n", ranges(vms))).collect()
 }
 
 fn table(args: &Args, selected: &[SelectedGuest], result: &PreparedGuests) -> String {
     // A column without width is left out.
     let sizes = if args.undo { 0 } else { usize::MAX };
-    let columns = [
-        ("GUEST", 12),
-        ("NAME", 12),
-        ("CORES", sizes),
-        ("GiB", sizes),
-        ("STATE", usize::MAX),
-    ];
+    let columns =
+        [("GUEST", 12), ("NAME", 12), ("CORES", sizes), ("GiB", sizes), ("STATE", usize::MAX)];
     let mut table = Table::new(&columns).keep_last();
     let results = BTreeMap::from_iter(result.guests.iter().map(|it| (it.vmid, it)));
     for guest in selected {
@@ -108,12 +93,9 @@ fn state(prepared: &Prepared) -> String {
 
 /// The `options` without those that only accompany another one.
 fn main_options(mut options: Vec<&str>) -> String {
-    for (minor, main) in [
-        ("shares", "balloon"),
-        ("balloon", "memory"),
-        ("vcpus", "cores"),
-        ("vcpus", "hotplug"),
-    ] {
+    for (minor, main) in
+        [("shares", "balloon"), ("balloon", "memory"), ("vcpus", "cores"), ("vcpus", "hotplug")]
+    {
         if options.contains(&main) {
             options.retain(|option| *option != minor);
         }
@@ -138,16 +120,10 @@ fn summary(args: &Args, result: &PreparedGuests) -> String {
         text += &format!(", {} failed", result.failures.len());
     }
     text += ".\n";
-    let grows = count(|guest| {
-        gain(guest.growth.cpu)
-            .or(gain(guest.growth.memory))
-            .is_some()
-    });
+    let grows = count(|guest| gain(guest.growth.cpu).or(gain(guest.growth.memory)).is_some());
     if grows == 0 && !args.undo && !result.guests.is_empty() {
-        text += &format!(
-            "No guest can grow above its configured size. {}.\n",
-            how_to_begin("VMID")
-        );
+        text +=
+            &format!("No guest can grow above its configured size. {}.\n", how_to_begin("VMID"));
     }
     if changed > 0 && !args.writes() {
         return text

@@ -14,9 +14,7 @@ fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), Str
     let node = vm_autoscale_pve::node_name(layout).map_err(|e| e.to_string())?;
     let (settings, _) = offline::settings_for_release(layout).map_err(|e| e.to_string())?;
     let mut account = account_without_daemon(layout, &node, &settings)?;
-    account.count_balloons(&crate::cli::block_on(offline::still_reduced_vms(
-        layout, &node,
-    ))??);
+    account.count_balloons(&crate::cli::block_on(offline::still_reduced_vms(layout, &node))??);
     let files = Mounted::new(layout.clone());
     let read = |vm| OwnedConfig::read(&files, &node, vm).map_err(|e| e.to_string());
     for vm in waiting {
@@ -25,12 +23,7 @@ fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), Str
     let (lacks, to_move) = account.shortfall();
     let named = |id| {
         let config = read(id).map(|guest| guest.config).unwrap_or_default();
-        VmRef {
-            id,
-            kind: config.kind(),
-            name: config.name,
-            tags: config.tags,
-        }
+        VmRef { id, kind: config.kind(), name: config.name, tags: config.tags }
     };
     Ok((lacks, to_move.into_iter().map(named).collect()))
 }
@@ -42,11 +35,7 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
     let read = etc_pve::with_deadline(move || shortfall(&files, &vms));
     let (subject, size, them) = match waiting {
         [vm] => (format!("VM {vm} is"), "its configured size", "it"),
-        _ => (
-            format!("VMs {} are", words::ranges(waiting)),
-            "their configured sizes",
-            "them",
-        ),
+        _ => (format!("VMs {} are", words::ranges(waiting)), "their configured sizes", "them"),
     };
     let lack = match read.flatten() {
         Ok((lacks, to_move)) if !to_move.is_empty() => {

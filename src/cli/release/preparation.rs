@@ -20,9 +20,9 @@ pub(super) fn prepared_vms(layout: &Layout, node: &NodeName) -> Result<Vec<VmId>
         let files = Mounted::new(layout.clone()).for_one_pass();
         // The undo reports a record that cannot be read.
         let has_options = |guest: OwnedConfig| {
-            guest.preparation(&files).map_or(true, |preparation| {
-                !preparation.undo().1.restored.is_empty()
-            })
+            guest
+                .preparation(&files)
+                .map_or(true, |preparation| !preparation.undo().1.restored.is_empty())
         };
         let list = VmList::read(&layout).map_err(|why| why.to_string())?;
         let own = list
@@ -38,9 +38,8 @@ pub(super) fn prepared_vms(layout: &Layout, node: &NodeName) -> Result<Vec<VmId>
 /// Whether `vm` has options of `prepare`, but nothing to release, as after an earlier release.
 pub(super) fn is_only_prepared(layout: &Layout, vm: VmId) -> Result<bool, Failure> {
     let node = vm_autoscale_pve::node_name(layout)?;
-    let needs_release = block_on(offline::managed_or_changed(layout))??
-        .iter()
-        .any(|guest| guest.vm == vm);
+    let needs_release =
+        block_on(offline::managed_or_changed(layout))??.iter().any(|guest| guest.vm == vm);
     Ok(!needs_release && prepared_vms(layout, &node)?.contains(&vm))
 }
 
@@ -52,12 +51,9 @@ pub(super) fn undo(released: &mut Released, offline: Option<&NodeLock>, layout: 
 
 fn run(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<Prepared, Failure> {
     match offline {
-        Some(lock) => Ok(block_on(offline::prepare(
-            lock,
-            layout,
-            PrepareOrder::for_limits(vm),
-            true,
-        ))??),
+        Some(lock) => {
+            Ok(block_on(offline::prepare(lock, layout, PrepareOrder::for_limits(vm), true))??)
+        }
         None => agent::send_command(
             layout,
             Method::POST,

@@ -24,9 +24,7 @@ pub(super) fn wait(layout: &Layout, mut guests: BTreeMap<VmId, NodeName>) -> Vec
         let (seen, list) = match overview(layout) {
             Ok(read) => read,
             Err(why) => {
-                print_stderr(format_args!(
-                    "the releases on other nodes are unknown: {why}"
-                ));
+                print_stderr(format_args!("the releases on other nodes are unknown: {why}"));
                 break;
             }
         };
@@ -71,9 +69,7 @@ fn condition(seen: &Overview, vm: VmId, node: &NodeName) -> Option<String> {
     }
     // The agent has taken the request, and has not reported since.
     let managed = &node_in(seen, node)?.agent.as_ref()?.managed;
-    managed
-        .contains(&vm)
-        .then(|| "its agent still manages it".to_owned())
+    managed.contains(&vm).then(|| "its agent still manages it".to_owned())
 }
 
 /// The reason why the agent of `node` releases nothing now.
@@ -93,10 +89,7 @@ fn print_open(seen: &Overview, guests: &BTreeMap<VmId, NodeName>) {
     for (vm, node) in guests {
         let why = condition(seen, *vm, node).unwrap_or_default();
         let obstacle = obstacle(seen, node).map(|it| format!(" ({it})"));
-        print_stderr(format_args!(
-            "guest {vm} on {node}: {why}{}",
-            obstacle.unwrap_or_default()
-        ));
+        print_stderr(format_args!("guest {vm} on {node}: {why}{}", obstacle.unwrap_or_default()));
     }
     if !guests.is_empty() {
         print_stderr(

@@ -17,12 +17,7 @@ const COLUMNS: usize = 80;
 
 /// Adds the figures to a `report` that `node` has made about whole nodes. Only that of a cluster gets the answer itself.
 pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_cluster: bool) {
-    report.set_overcommit(
-        node,
-        read_state(layout)
-            .ok()
-            .and_then(|state| state.host.capacity),
-    );
+    report.set_overcommit(node, read_state(layout).ok().and_then(|state| state.host.capacity));
     let (root, now) = (layout.clone(), report.at);
     let answer = etc_pve::with_deadline(move || crate::failover::answer(&root, now));
     let failover = match answer.and_then(|answer| answer) {
@@ -36,10 +31,7 @@ pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_
     let others = other_online_nodes(layout).unwrap_or_default().into_iter();
     let others =
         others.filter_map(|(node, it)| Some((node, it?.memory_total, it?.memory_available)));
-    let listed = own
-        .into_iter()
-        .chain(others)
-        .filter(|(node, ..)| report.nodes.contains(node));
+    let listed = own.into_iter().chain(others).filter(|(node, ..)| report.nodes.contains(node));
     let mut nodes = Vec::from_iter(listed.map(|(node, total, available)| NodeMemory {
         node,
         total,
@@ -53,13 +45,12 @@ pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_
 /// The text after the table of guests; empty if the report has no such figures.
 pub(super) fn text(report: &NeedReport) -> String {
     let more = (report.more_guests.as_ref()).map_or_else(String::new, |more| format!("{more}\n"));
-    let overcommit = report
-        .overcommit
-        .iter()
-        .filter(|it| it.memory.is_near())
-        .map(|it| match report.nodes.len() {
-            1 => format!("{}.\n", it.memory),
-            _ => format!("{}: {}.\n", it.node, it.memory),
+    let overcommit =
+        report.overcommit.iter().filter(|it| it.memory.is_near()).map(|it| {
+            match report.nodes.len() {
+                1 => format!("{}.\n", it.memory),
+                _ => format!("{}: {}.\n", it.node, it.memory),
+            }
         });
     let more = overcommit.collect::<String>() + &more;
     match &report.failover {
@@ -104,10 +95,5 @@ fn cell(takeover: &Takeover, width: usize) -> String {
 }
 
 fn remarks(failover: &Failover) -> String {
-    failover
-        .moves
-        .iter()
-        .chain(&failover.notes)
-        .map(|note| wrapped(note, COLUMNS))
-        .collect()
+    failover.moves.iter().chain(&failover.notes).map(|note| wrapped(note, COLUMNS)).collect()
 }

@@ -100,12 +100,9 @@ fn make(args: &Args, layout: &Layout, selected: &Selected) -> Result<NeedReport,
     let mut report = assess(args, layout, selected)?;
     let here = (layout.clone(), node_name(layout)?);
     let settings = Arc::new(read_active_settings(layout).unwrap_or_default());
-    block_on(preview_rightsize(
-        &mut report,
-        here,
-        settings,
-        |layout, node, settings| account_without_daemon(layout, node, settings).ok(),
-    ))?;
+    block_on(preview_rightsize(&mut report, here, settings, |layout, node, settings| {
+        account_without_daemon(layout, node, settings).ok()
+    }))?;
     Ok(report)
 }
 
@@ -125,10 +122,8 @@ pub(super) fn assess(
     others.retain(|(name, _)| {
         *name != node && (is_all || selected.elsewhere.iter().any(|guest| guest.node == *name))
     });
-    let guests = selected
-        .here
-        .iter()
-        .map(|guest| LocalGuest::read(layout, &node, guest.id, guest.kind));
+    let guests =
+        selected.here.iter().map(|guest| LocalGuest::read(layout, &node, guest.id, guest.kind));
     let guests: Vec<LocalGuest> = guests.collect();
     let settings = read_active_settings(layout).ok().map(Arc::new);
     let ids = Vec::from_iter(guests.iter().map(|guest| guest.id));
@@ -144,22 +139,12 @@ pub(super) fn assess(
                 .as_ref()
                 .is_some_and(|settings| reads_guest_agent(guest, settings, &datacenter))
     };
-    let by_guest_agent = guests
-        .iter()
-        .filter(may_ask)
-        .map(|guest| guest.id)
-        .collect();
+    let by_guest_agent = guests.iter().filter(may_ask).map(|guest| guest.id).collect();
     let progress = Progress::new(guests.len(), "guest");
     let rules = settings.clone().unwrap_or_default();
-    let here = this_node(
-        layout,
-        &node,
-        rules,
-        guests,
-        &managed,
-        &by_guest_agent,
-        |done| progress.show(done),
-    );
+    let here = this_node(layout, &node, rules, guests, &managed, &by_guest_agent, |done| {
+        progress.show(done)
+    });
     let (mut report, answers) = block_on(async {
         tokio::join!(
             here,
@@ -167,9 +152,7 @@ pub(super) fn assess(
         )
     })?;
     progress.end();
-    report
-        .notes
-        .extend(sampling_note(layout, &node, settings.as_deref(), &report));
+    report.notes.extend(sampling_note(layout, &node, settings.as_deref(), &report));
     for (node, answer) in answers {
         match answer {
             Ok(mut other) => {
@@ -187,17 +170,10 @@ pub(super) fn assess(
 /// Those of `guests` that have opted in.
 fn managed(datacenter: &Datacenter, settings: &Settings, guests: &[LocalGuest]) -> BTreeSet<VmId> {
     let has_opted_in = |guest: &&LocalGuest| {
-        let candidate = guest
-            .config
-            .as_ref()
-            .map(|config| datacenter.candidate(guest.id, config));
+        let candidate = guest.config.as_ref().map(|config| datacenter.candidate(guest.id, config));
         candidate.is_ok_and(|it| settings.selection(&it) != model::Selection::No)
     };
-    guests
-        .iter()
-        .filter(has_opted_in)
-        .map(|guest| guest.id)
-        .collect()
+    guests.iter().filter(has_opted_in).map(|guest| guest.id).collect()
 }
 
 /// The remedy, if the data about memory is thin and will not grow by itself.

@@ -29,31 +29,18 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
             + &super::failover::text(report)
             + &failover_steps;
     };
-    let mut text = format!(
-        "{BOLD}{}:{BOLD:#} {}\n",
-        words::subject(report),
-        words::counts(report)
-    );
+    let mut text = format!("{BOLD}{}:{BOLD:#} {}\n", words::subject(report), words::counts(report));
     text += &lines(words::summary(report));
     text += &format!("\n{}\n", table(report, width));
     text += "CPU is in cores. GiB is memory; its peak is counted without page cache.\n";
-    let needs = || {
-        report
-            .guests
-            .iter()
-            .flat_map(|guest| [&guest.cpu, &guest.memory])
-    };
+    let needs = || report.guests.iter().flat_map(|guest| [&guest.cpu, &guest.memory]);
     if needs().any(is_estimate) {
         text += "~ is provisional: less than a week of data can miss the peak.\n";
     }
     if report.guests.iter().any(|guest| guest.managed) {
         text += "* is managed by the agent.\n";
     }
-    let cluster = if report.nodes.len() > 1 {
-        " --cluster"
-    } else {
-        ""
-    };
+    let cluster = if report.nodes.len() > 1 { " --cluster" } else { "" };
     text += &lines(words::omissions(report));
     text += &super::failover::text(report);
     text += &format!(
@@ -81,19 +68,11 @@ pub(super) fn one_guest(report: &NeedReport, guest: &GuestNeed) -> String {
         let head = format!(
             "{:<8}{}  {}",
             resource.to_string(),
-            if guest.excluded {
-                String::new()
-            } else {
-                need.verdict.to_string()
-            },
+            if guest.excluded { String::new() } else { need.verdict.to_string() },
             sparkline(need)
         );
         text += &format!("\n{}\n", head.trim_end());
-        text += &lines(
-            words::reasons(resource, need)
-                .iter()
-                .map(|why| format!("        {why}")),
-        );
+        text += &lines(words::reasons(resource, need).iter().map(|why| format!("        {why}")));
     }
     let omissions = lines(words::omissions(report));
     if !omissions.is_empty() {
@@ -103,11 +82,7 @@ pub(super) fn one_guest(report: &NeedReport, guest: &GuestNeed) -> String {
 }
 
 fn steps<'a>(commands: impl IntoIterator<Item = &'a NextCommand>) -> String {
-    lines(
-        commands
-            .into_iter()
-            .map(|next| format!("\n{}:\n  {}", next.effect, next.command)),
-    )
+    lines(commands.into_iter().map(|next| format!("\n{}:\n  {}", next.effect, next.command)))
 }
 
 fn lines(sentences: impl IntoIterator<Item = String>) -> String {
@@ -154,10 +129,7 @@ impl Row {
         };
         let managed = if guest.managed { "*" } else { "" };
         Self {
-            place: [
-                format!("{} {}{managed}", guest.kind, guest.vmid),
-                guest.node.to_string(),
-            ],
+            place: [format!("{} {}{managed}", guest.kind, guest.vmid), guest.node.to_string()],
             name: guest.name.to_string(),
             verdict: (guest.verdict_word(), style(guest.verdict)),
             figures: [current, peak, recommended, vec![frees], vec![days(guest)]],
@@ -174,10 +146,7 @@ fn table(report: &NeedReport, width: usize) -> String {
     }];
     rows.extend(report.guests.iter().map(Row::new));
     let widest = |cell: &dyn Fn(&Row) -> &String| {
-        rows.iter()
-            .map(|row| cell(row).chars().count())
-            .max()
-            .unwrap_or(0)
+        rows.iter().map(|row| cell(row).chars().count()).max().unwrap_or(0)
     };
     let places = if report.nodes.len() > 1 { 2 } else { 1 };
     let places = Vec::from_iter((0..places).map(|i| widest(&|row| &row.place[i])));
@@ -191,9 +160,7 @@ fn table(report: &NeedReport, width: usize) -> String {
             Vec::from_iter((0..heads.len()).map(|i| 1 + widest(&|row| &row.figures[group][i])));
         widths[0] += (1 + title.len()).saturating_sub(widths.iter().sum()) + heads.len() - 1;
         let total: usize = widths.iter().sum();
-        let has_values = rows[1..]
-            .iter()
-            .any(|row| !row.figures[group][0].is_empty());
+        let has_values = rows[1..].iter().any(|row| !row.figures[group][0].is_empty());
         let fits = left + NAME_LEAST + titles.len() + total <= width;
         if group < ALWAYS_SHOWN || (has_values && fits) {
             titles += &format!("{title:>total$}");
@@ -204,17 +171,11 @@ fn table(report: &NeedReport, width: usize) -> String {
         widest(&|row| &row.name).min(width.saturating_sub(left + titles.len()).max(NAME_LEAST));
     let titles = " ".repeat(left + name) + &titles;
     let mut all = Vec::from_iter(rows.iter().map(|row| {
-        let mut line: String = row
-            .place
-            .iter()
-            .zip(&places)
-            .map(|(cell, width)| format!("{cell:<width$} "))
-            .collect();
+        let mut line: String =
+            row.place.iter().zip(&places).map(|(cell, width)| format!("{cell:<width$} ")).collect();
         let (word, colour) = &row.verdict;
-        line += &format!(
-            "{:<name$} {colour}{word:<verdict$}{colour:#}",
-            shortened(&row.name, name)
-        );
+        line +=
+            &format!("{:<name$} {colour}{word:<verdict$}{colour:#}", shortened(&row.name, name));
         for (group, widths) in &figures {
             let cells = row.figures[*group].iter().zip(widths);
             line.extend(cells.map(|(cell, width)| format!("{cell:>width$}")));
@@ -231,10 +192,7 @@ fn shortened(name: &str, width: usize) -> String {
     if letters.len() <= width {
         return name.to_owned();
     }
-    let (start, end) = (
-        &letters[..width / 2],
-        &letters[letters.len() - (width - 1) / 2..],
-    );
+    let (start, end) = (&letters[..width / 2], &letters[letters.len() - (width - 1) / 2..]);
     start.iter().chain(&['…']).chain(end).collect()
 }
 
@@ -246,16 +204,9 @@ fn is_estimate(need: &ResourceNeed) -> bool {
 /// The current size, the peak and the recommended size.
 fn sizes(guest: &GuestNeed, resource: Resource) -> Vec<String> {
     let need = guest.resource(resource);
-    let unknown = if need.verdict == SizeVerdict::Stopped {
-        ""
-    } else {
-        "?"
-    };
+    let unknown = if need.verdict == SizeVerdict::Stopped { "" } else { "?" };
     let cell = |value: Option<f64>| {
-        value.map_or_else(
-            || unknown.to_owned(),
-            |value| words::number(resource, value),
-        )
+        value.map_or_else(|| unknown.to_owned(), |value| words::number(resource, value))
     };
     let resized = guest.rightsized.and_then(|done| done.resource(resource));
     let (mark, size) = match resized.filter(|it| it.pending && need.advised.is_none()) {
@@ -272,9 +223,7 @@ fn sizes(guest: &GuestNeed, resource: Resource) -> Vec<String> {
 
 /// The whole days of data for the resource that has fewer; empty once both have a week.
 fn days(guest: &GuestNeed) -> String {
-    let needs = [&guest.cpu, &guest.memory]
-        .into_iter()
-        .filter(|need| need.days_of_data.is_some());
+    let needs = [&guest.cpu, &guest.memory].into_iter().filter(|need| need.days_of_data.is_some());
     match needs.map(|need| need.days).reduce(f64::min) {
         Some(..1.0) => "<1".to_owned(),
         Some(days @ ..7.0) => days.floor().to_string(),
@@ -322,22 +271,11 @@ mod tests {
     fn a_narrow_table_drops_whole_columns_and_keeps_a_pending_size() {
         let mut report = report(3.0);
         report.nodes.push("pve2".parse().unwrap());
-        let memory = Some(Resized {
-            from: 16_384.0,
-            to: 8192.0,
-            pending: true,
-        });
-        report.guests[0].rightsized = Some(Rightsized {
-            at: report.at,
-            cpu: None,
-            memory,
-        });
+        let memory = Some(Resized { from: 16_384.0, to: 8192.0, pending: true });
+        report.guests[0].rightsized = Some(Rightsized { at: report.at, cpu: None, memory });
         assert!(table(&report, 120).contains("DATA"));
         let text = table(&report, 80);
-        assert!(
-            text.contains("pending 8") && !text.contains("DATA"),
-            "{text}"
-        );
+        assert!(text.contains("pending 8") && !text.contains("DATA"), "{text}");
     }
 
     #[test]

@@ -13,11 +13,8 @@ use vm_autoscale_report::words;
 pub(super) fn text(args: &Args, result: &RightsizedGuests, notes: &[String]) -> String {
     let has_change = |guest: &&RightsizedGuest| guest.set.changes().next().is_some();
     let changed = Vec::from_iter(result.guests.iter().filter(has_change));
-    let parts = [
-        table(args, &changed),
-        remarks(&result.guests, notes),
-        summary(args, result, &changed),
-    ];
+    let parts =
+        [table(args, &changed), remarks(&result.guests, notes), summary(args, result, &changed)];
     Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n")
 }
 
@@ -51,9 +48,7 @@ fn table(args: &Args, guests: &[&RightsizedGuest]) -> String {
             size(Resource::Memory, set.memory, need).into(),
             freed.into(),
             when(set.cpu, set.memory).into(),
-            Vec::from_iter(reasons.into_iter().flatten())
-                .join("; ")
-                .into(),
+            Vec::from_iter(reasons.into_iter().flatten()).join("; ").into(),
         ]);
     }
     table.render(terminal_width())
@@ -124,18 +119,14 @@ fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest])
         );
     }
     let is_cut = |guest: &&RightsizedGuest| guest.set.memory.is_some_and(|it| it.to < it.from);
-    if !args.undo
-        && changed
-            .iter()
-            .any(|guest| guest.set.kind == GuestKind::Qemu && is_cut(guest))
+    if !args.undo && changed.iter().any(|guest| guest.set.kind == GuestKind::Qemu && is_cut(guest))
     {
         text += "Java, Node.js and databases size their heaps and buffers by the total memory, and \
                  may not start with less. To protect such a VM, give it the tag no-autoscale, or set memory.min with shrink: when_needed.\n";
     }
     let needs = result.guests.iter().filter_map(|guest| guest.need.as_ref());
-    let idle = needs
-        .filter(|need| need.kind == GuestKind::Qemu && gains_nothing(&need.cpu))
-        .count();
+    let idle =
+        needs.filter(|need| need.kind == GuestKind::Qemu && gains_nothing(&need.cpu)).count();
     if idle > 0 && !args.idle_cores && !args.yes {
         text += &format!(
             "Idle cores cost the node nothing; --idle-cores takes them from {}.\n",

@@ -46,10 +46,7 @@ pub(super) fn is_plain(state: &State, vm: &VmState, now: Moment) -> bool {
         has.is_some_and(|has| range.resource == Resource::Cpu && has.value() != range.size)
     };
     !vm.ranges.is_empty()
-        && vm
-            .ranges
-            .iter()
-            .all(|range| range.is_plain() && !is_resized(range))
+        && vm.ranges.iter().all(|range| range.is_plain() && !is_resized(range))
         && vm.configured_memory.is_none()
         && (is_stopped || short(state, vm, now) == (Tone::Calm, at_rest(vm).to_owned()))
 }
@@ -88,10 +85,7 @@ pub(in crate::cli) fn unmet_need(resource: &ResourceState) -> Option<Amount> {
 }
 
 fn has_problem(state: &State, vm: &VmState, resource: Resource) -> bool {
-    let mut own = state
-        .problems
-        .iter()
-        .filter(|problem| problem.vm == Some(vm.vmid));
+    let mut own = state.problems.iter().filter(|problem| problem.vm == Some(vm.vmid));
     own.any(|problem| Problem::from(problem.what.clone()).resource() == Some(resource))
 }
 

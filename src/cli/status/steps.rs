@@ -7,9 +7,7 @@ use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::{ReducedCopy, State, VmState};
 
 /// The options that change the sizes or the methods of a VM.
-const OPTIONS: [&str; 7] = [
-    "balloon", "cores", "hotplug", "memory", "numa", "sockets", "vcpus",
-];
+const OPTIONS: [&str; 7] = ["balloon", "cores", "hotplug", "memory", "numa", "sockets", "vcpus"];
 /// The most lines about ranges that guests cannot reach.
 const MOST_HINDRANCES: usize = 8;
 
@@ -21,10 +19,7 @@ pub(in crate::cli) fn steps(state: &State, shown: impl Fn(VmId) -> bool) -> Vec<
     let waiting = Vec::from_iter(waiting.into_iter().filter(|vm| shown(*vm)));
     let mut lines = Vec::from_iter(power_cycle_step(&waiting));
     for vm in &guests {
-        lines.extend(
-            vm.pending_below_need()
-                .map(|why| format!("{} {} {why}.", vm.kind, vm.vmid)),
-        );
+        lines.extend(vm.pending_below_need().map(|why| format!("{} {} {why}.", vm.kind, vm.vmid)));
     }
     lines.extend(hindrances(state, &guests));
     for ReducedCopy { vmid, command } in state.reduced_copies.iter().filter(|it| shown(it.vmid)) {
@@ -45,10 +40,7 @@ pub(super) fn unscaled(state: &State) -> Vec<String> {
 }
 
 fn waits(vm: &VmState) -> bool {
-    let has_pending_size = vm
-        .pending
-        .iter()
-        .any(|option| OPTIONS.contains(&option.as_str()));
+    let has_pending_size = vm.pending.iter().any(|option| OPTIONS.contains(&option.as_str()));
     vm.kind == GuestKind::Qemu && has_pending_size
         || vm.ranges.iter().any(|it| it.waits_for_power_cycle())
 }
@@ -56,10 +48,8 @@ fn waits(vm: &VmState) -> bool {
 /// The ranges that `guests` cannot reach, for another reason than a power cycle.
 fn hindrances(state: &State, guests: &[&VmState]) -> Vec<String> {
     let texts = guests.iter().flat_map(|vm| {
-        let hindered = vm
-            .ranges
-            .iter()
-            .filter(|it| it.needs_attention && !it.waits_for_power_cycle());
+        let hindered =
+            vm.ranges.iter().filter(|it| it.needs_attention && !it.waits_for_power_cycle());
         hindered.map(|range| (vm.vmid, range.text.clone()))
     });
     let shared = shared_texts(texts);
@@ -68,10 +58,7 @@ fn hindrances(state: &State, guests: &[&VmState]) -> Vec<String> {
     };
     let mut lines = Vec::from_iter(shared.iter().take(MOST_HINDRANCES).map(line));
     if shared.len() > lines.len() {
-        lines.push(format!(
-            "`vm-autoscale doctor` shows {} more.",
-            shared.len() - lines.len()
-        ));
+        lines.push(format!("`vm-autoscale doctor` shows {} more.", shared.len() - lines.len()));
     }
     lines
 }

@@ -22,9 +22,7 @@ fn one_line_a_vm_with_everything_at_200_columns() {
 #[test]
 fn a_long_reason_continues_below_its_row() {
     let mut state = state();
-    state.vms[5].cpu.reason = Reason::Unmeasured {
-        why: Missing::Text("no reply ".repeat(40)),
-    };
+    state.vms[5].cpu.reason = Reason::Unmeasured { why: Missing::Text("no reply ".repeat(40)) };
     assert_eq!(plain(&state, 200).matches("reply").count(), 40);
 }
 
@@ -33,10 +31,7 @@ fn without_a_terminal_the_table_has_every_next_step_within_100_columns() {
     let state = state();
     let table = guest_table(&state, NOW, WITHOUT_TERMINAL, &LastDay::new());
     let table = anstream::adapter::strip_str(&table).to_string();
-    assert!(
-        table.lines().all(|line| line.chars().count() <= 100),
-        "{table}"
-    );
+    assert!(table.lines().all(|line| line.chars().count() <= 100), "{table}");
     for vm in own_guests(&state) {
         let (_, next) = next_step::short(&state, vm, NOW);
         assert!(table.contains(&next), "no {next:?} in\n{table}");
@@ -53,19 +48,13 @@ fn the_vms_of_other_nodes_have_no_row_and_are_counted_apart() {
     assert!(text.contains("On other nodes: 1 managed guest;"), "{text}");
     state.vms[1].kind = GuestKind::Lxc;
     let text = plain(&state, 80);
-    assert!(
-        text.contains("pve1: 4 VMs and 1 container managed"),
-        "{text}"
-    );
+    assert!(text.contains("pve1: 4 VMs and 1 container managed"), "{text}");
 }
 
 #[test]
 fn a_wide_screen_has_the_need_of_the_last_day() {
     let state = state();
-    let needed = [
-        vec![None, Some(0.5), Some(4.0)],
-        vec![Some(1.0), Some(1.0), None],
-    ];
+    let needed = [vec![None, Some(0.5), Some(4.0)], vec![Some(1.0), Some(1.0), None]];
     let lines = needed.map(|needed| words::sparkline(&needed));
     let last_day = LastDay::from([(state.vms[0].vmid, lines)]);
     let text = screen(&state, NOW, 200, &last_day);
@@ -171,10 +160,7 @@ fn long_names_keep_the_end_that_tells_them_apart() {
     state.vms[0].name = VmName::new("customer-example-web");
     state.vms[1].name = VmName::new("customer-example-db");
     let text = plain(&state, 80);
-    assert!(
-        text.contains("custome…mple-web") && text.contains("custome…ample-db"),
-        "{text}"
-    );
+    assert!(text.contains("custome…mple-web") && text.contains("custome…ample-db"), "{text}");
 }
 
 #[test]
@@ -182,10 +168,8 @@ fn guests_that_wait_for_a_power_cycle_or_a_command_are_listed_also_without_a_man
     let mut state = state();
     let ids = [301, 302, 303].map(|id| VmId::try_from(id).unwrap());
     state.power_cycles = ids.to_vec();
-    state.reduced_copies = vec![ReducedCopy {
-        vmid: ids[0],
-        command: "qm set 301 --delete balloon".to_owned(),
-    }];
+    state.reduced_copies =
+        vec![ReducedCopy { vmid: ids[0], command: "qm set 301 --delete balloon".to_owned() }];
     state.vms[0].pending = vec!["cores".to_owned()];
     assert!(plain(&state, 80).contains("for vm in 101 301 302 303; do qm reboot $vm; done"));
     state.vms.clear();

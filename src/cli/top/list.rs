@@ -42,11 +42,8 @@ pub(super) struct List {
 impl List {
     pub(super) fn listed<'a>(&self, vms: impl Iterator<Item = &'a VmState>) -> Vec<&'a VmState> {
         let filter = self.filter.to_lowercase();
-        let is_listed = |vm: &&VmState| {
-            format!("{} {}", vm.vmid, vm.name)
-                .to_lowercase()
-                .contains(&filter)
-        };
+        let is_listed =
+            |vm: &&VmState| format!("{} {}", vm.vmid, vm.name).to_lowercase().contains(&filter);
         let mut vms: Vec<_> = vms.filter(is_listed).collect();
         // In thousandths, because cores have fractions. An unknown need comes last.
         let need = |state: &ResourceState| {

@@ -36,9 +36,7 @@ pub(super) fn draw(top: &Top, now: Moment, area: Rect, buffer: &mut Buffer) -> P
     // The heights of the notices and of the explanation decide how much space the list gets.
     let notices = notices(top, now);
     let explanation = explanation(top, now, area.width);
-    let lines = explanation
-        .as_ref()
-        .map_or(0, |text| text.lines().count() + 1);
+    let lines = explanation.as_ref().map_or(0, |text| text.lines().count() + 1);
     let [warnings, title, heading, list, below, keys] = Layout::vertical([
         Constraint::Length(u16::try_from(notices.len()).unwrap_or(u16::MAX)),
         Constraint::Length(1),
@@ -63,9 +61,8 @@ pub(super) fn draw(top: &Top, now: Moment, area: Rect, buffer: &mut Buffer) -> P
     }
     let dim = Style::new().add_modifier(Modifier::DIM);
     put(&last_line(top), dim, keys, buffer);
-    explanation.map_or(Page::default(), |text| {
-        draw_explanation(&text, top.page.above, below, buffer)
-    })
+    explanation
+        .map_or(Page::default(), |text| draw_explanation(&text, top.page.above, below, buffer))
 }
 
 /// Draws the explanation from line `above` on, under a border with the number of lines that follow.
@@ -78,18 +75,9 @@ fn draw_explanation(text: &str, above: u16, area: Rect, buffer: &mut Buffer) -> 
         0 => String::new(),
         rest => format!(" {} more: Enter ", counted(rest, "line")),
     };
-    let frame = Block::new()
-        .borders(Borders::TOP)
-        .title_top(Line::raw(more).right_aligned());
-    Paragraph::new(text)
-        .scroll((above, 0))
-        .block(frame)
-        .render(area, buffer);
-    Page {
-        lines,
-        above,
-        shown,
-    }
+    let frame = Block::new().borders(Borders::TOP).title_top(Line::raw(more).right_aligned());
+    Paragraph::new(text).scroll((above, 0)).block(frame).render(area, buffer);
+    Page { lines, above, shown }
 }
 
 fn last_line(top: &Top) -> String {
@@ -123,11 +111,8 @@ fn explanation(top: &Top, now: Moment, width: u16) -> Option<String> {
 
 /// The places of one line, from left to right.
 fn columns(line: Rect) -> [Rect; 7] {
-    let [spark, gauge, sizes, change] = if line.width < WIDE {
-        [8, 8, 11, 10]
-    } else {
-        [40, 20, 20, 40]
-    };
+    let [spark, gauge, sizes, change] =
+        if line.width < WIDE { [8, 8, 11, 10] } else { [40, 20, 20, 40] };
     Layout::horizontal([
         Constraint::Length(if line.width < WIDE { 15 } else { 30 }),
         Constraint::Length(3),
@@ -142,11 +127,7 @@ fn columns(line: Rect) -> [Rect; 7] {
 }
 
 fn draw_heading(line: Rect, buffer: &mut Buffer) {
-    let sizes = if line.width < WIDE {
-        "NEED/HAS"
-    } else {
-        "NEED/HAS (MAX)"
-    };
+    let sizes = if line.width < WIDE { "NEED/HAS" } else { "NEED/HAS (MAX)" };
     let titles = ["VM", "", "NEED", "USES", sizes, "CHANGED", "NEXT STEP"];
     let bold = Style::new().add_modifier(Modifier::BOLD);
     for (title, place) in titles.into_iter().zip(columns(line)) {
@@ -163,11 +144,7 @@ fn draw_list(top: &Top, now: Moment, area: Rect, buffer: &mut Buffer) {
         .step_by(usize::from(LINES))
         .zip(top.vms().into_iter().enumerate().skip(first).take(shown))
     {
-        let both = Rect {
-            height: LINES,
-            ..place
-        }
-        .intersection(area);
+        let both = Rect { height: LINES, ..place }.intersection(area);
         draw_vm(vm, &top.trail, now, both, buffer);
         if row == top.row() {
             let [name, ..] = columns(place);
@@ -186,29 +163,16 @@ fn draw_vm(vm: &VmState, trail: &NeedHistory, now: Moment, area: Rect, buffer: &
         put(&sizes_of(state, line.width), Style::new(), sizes, buffer);
         draw_change(state, now, line.width, change, buffer);
         let (tone, step) = words::next(state, now);
-        let text = if line.width < WIDE {
-            step
-        } else {
-            words::next_and_why(vm.kind, state, now)
-        };
+        let text = if line.width < WIDE { step } else { words::next_and_why(vm.kind, state, now) };
         put(&text, style(tone), next, buffer);
     }
     let [name, ..] = columns(area);
-    put(
-        &format!("{} {}", vm.kind.number(vm.vmid), vm.name),
-        Style::new(),
-        name,
-        buffer,
-    );
+    put(&format!("{} {}", vm.kind.number(vm.vmid), vm.name), Style::new(), name, buffer);
 }
 
 fn sizes_of(state: &ResourceState, width: u16) -> String {
     let sizes = words::need_and_has(state);
-    if width < WIDE {
-        sizes
-    } else {
-        format!("{sizes} ({})", words::maximum(state))
-    }
+    if width < WIDE { sizes } else { format!("{sizes} ({})", words::maximum(state)) }
 }
 
 /// Draws the largest need of each of the last minutes, the newest at the right. The full height is the allocation, or a

@@ -74,16 +74,9 @@ fn enter_shows_a_long_explanation_page_by_page_and_closes_it_at_the_end() {
         assert!(screens.len() < 9, "{screens:#?}");
     }
     assert!(screens[0].contains("lines more: Enter"), "{}", screens[0]);
-    assert!(
-        screens[0].contains("CPU, changed by vcpus"),
-        "{}",
-        screens[0]
-    );
+    assert!(screens[0].contains("CPU, changed by vcpus"), "{}", screens[0]);
     let last = screens.last().unwrap();
-    assert!(
-        last.contains("No change so far.") && !last.contains("more: Enter"),
-        "{last}"
-    );
+    assert!(last.contains("No change so far.") && !last.contains("more: Enter"), "{last}");
 }
 
 #[test]
@@ -92,11 +85,7 @@ fn letters_sort_and_a_filter_leaves_the_vms_whose_name_contains_it() {
     press(&mut top, &[KeyCode::Char('P')]);
     assert_eq!(listed(&top)[0], 102, "it needs the most CPU");
     press(&mut top, &[KeyCode::Char('M')]);
-    assert_eq!(
-        (listed(&top)[0], listed(&top)[5]),
-        (103, 106),
-        "what is unknown is last"
-    );
+    assert_eq!((listed(&top)[0], listed(&top)[5]), (103, 106), "what is unknown is last");
     press(&mut top, &[KeyCode::Char('T')]);
     assert_eq!(listed(&top)[..2], [105, 102]);
     // While a filter is typed, letters are not commands.

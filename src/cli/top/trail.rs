@@ -32,10 +32,7 @@ impl NeedHistory {
             else {
                 continue;
             };
-            for (resource, of) in [
-                (Resource::Cpu, series.cpu),
-                (Resource::Memory, series.memory),
-            ] {
+            for (resource, of) in [(Resource::Cpu, series.cpu), (Resource::Memory, series.memory)] {
                 let needs = self.needs.entry((vm.vmid, resource)).or_default();
                 for peak in of.peak.into_iter().rev() {
                     needs.push_front(peak);
@@ -49,8 +46,7 @@ impl NeedHistory {
         let minute = state.at.minute();
         let passed = usize::try_from(minute - self.minute).unwrap_or(0).min(KEPT);
         self.minute = minute;
-        self.needs
-            .retain(|(id, _), _| state.vms.iter().any(|vm| vm.vmid == *id));
+        self.needs.retain(|(id, _), _| state.vms.iter().any(|vm| vm.vmid == *id));
         for vm in &state.vms {
             for resource in [&vm.cpu, &vm.memory] {
                 let need = resource.need.get().map(|need| need.value());
@@ -73,8 +69,6 @@ impl NeedHistory {
     /// The last needs, newest first; `None` where the need was unknown.
     pub(super) fn needs(&self, vm: VmId, resource: Resource) -> impl Iterator<Item = Option<f64>> {
         let needs = self.needs.get(&(vm, resource));
-        needs
-            .into_iter()
-            .flat_map(|needs| needs.iter().rev().copied())
+        needs.into_iter().flat_map(|needs| needs.iter().rev().copied())
     }
 }

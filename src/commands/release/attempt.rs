@@ -98,11 +98,7 @@ impl VcpusBefore {
         };
         let (guest, may_ask) =
             with_inputs(context, vm, Default::default(), may_online_vcpus).await?;
-        Ok(Some(Self {
-            plugged: guest.config.plugged_vcpus(),
-            first_unused,
-            may_ask,
-        }))
+        Ok(Some(Self { plugged: guest.config.plugged_vcpus(), first_unused, may_ask }))
     }
 
     /// Brings online the vCPUs that were plugged since, and `also_earlier` ones that have never run.
@@ -112,11 +108,7 @@ impl VcpusBefore {
         vm: VmId,
         also_earlier: bool,
     ) -> Option<ReleaseWarning> {
-        let first = if also_earlier {
-            self.first_unused.min(self.plugged)
-        } else {
-            self.plugged
-        };
+        let first = if also_earlier { self.first_unused.min(self.plugged) } else { self.plugged };
         let config = context.executor.config(vm).await.ok()?;
         let plugged = first..config.plugged_vcpus();
         // The agent unplugs no vCPU of Windows, so there is none to restore.

@@ -200,10 +200,7 @@ impl<C> Releases<C> {
     /// Continues the `stored` releases of an earlier process.
     pub(crate) fn new(stored: BTreeMap<VmId, StoredRelease>, now: Instant) -> Self {
         let resume = |(vm, request)| (vm, Release::new(request, None, now));
-        Self {
-            open: stored.into_iter().map(resume).collect(),
-            accepted: BTreeMap::new(),
-        }
+        Self { open: stored.into_iter().map(resume).collect(), accepted: BTreeMap::new() }
     }
 
     pub(crate) fn contains(&self, vm: VmId) -> bool {
@@ -212,9 +209,7 @@ impl<C> Releases<C> {
 
     /// Whether the sender of any release still waits for its answer.
     pub(crate) fn has_unanswered(&self) -> bool {
-        self.open
-            .values()
-            .any(|release| release.unanswered.is_some())
+        self.open.values().any(|release| release.unanswered.is_some())
     }
 
     /// Whether a release keeps ticks and other commands from changing `vm`.
@@ -312,12 +307,7 @@ impl<C> Transition<'_, C> {
         let (id, by) = (sender.id, sender.by.clone());
         let Some(mut release) = open else {
             let since = self.at.wall_clock;
-            let request = StoredRelease {
-                id,
-                by,
-                since,
-                force,
-            };
+            let request = StoredRelease { id, by, since, force };
             return Release::new(request, Some(sender), self.at.now);
         };
         // The next attempt starts at once, and the new sender gets its result.
@@ -402,9 +392,7 @@ impl<C> Transition<'_, C> {
             is_first: std::mem::take(&mut release.is_new),
             obstacle,
         }));
-        release.phase = Phase::Running {
-            cancels: Vec::new(),
-        };
+        release.phase = Phase::Running { cancels: Vec::new() };
         release
     }
 
@@ -479,9 +467,7 @@ impl<C> Transition<'_, C> {
     ) -> Release<C> {
         release.wait = wait;
         let (why, pause) = (sanitize(why, DETAIL_MAX), release.pause);
-        release.phase = Phase::Waiting {
-            until: self.at.now + pause,
-        };
+        release.phase = Phase::Waiting { until: self.at.now + pause };
         release.pause = (pause * 2).min(LONGEST_PAUSE);
         if release.note_failure(why.clone(), self.at.now) || release.unanswered.is_some() {
             let waiting = Waiting {
@@ -527,10 +513,7 @@ impl<C> Transition<'_, C> {
             return self.answer_request(sender, Ok(CommandResult::Waiting(waiting)));
         }
         let vmid = self.at.vm;
-        let sent = Ok(CommandResult::ReleaseRequested(ReleaseRequested {
-            vmid,
-            node,
-        }));
+        let sent = Ok(CommandResult::ReleaseRequested(ReleaseRequested { vmid, node }));
         let record = command_record(id, by, Command::OrderRelease { vmid, force }, &sent);
         self.effects.push(Effect::Record(record));
     }
@@ -557,15 +540,7 @@ impl<C> Transition<'_, C> {
 
     fn answer_request(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {
         let (vmid, force) = (self.at.vm, self.is_forced);
-        self.answer(
-            sender,
-            Command::Release {
-                vmid,
-                force,
-                undo_prepare: false,
-            },
-            result,
-        );
+        self.answer(sender, Command::Release { vmid, force, undo_prepare: false }, result);
     }
 
     fn answer_cancel(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {
@@ -580,11 +555,7 @@ impl<C> Transition<'_, C> {
     ) {
         let record = command_record(sender.id, sender.by, command, &result);
         self.effects.push(Effect::Record(record));
-        self.effects.extend(
-            sender
-                .caller
-                .map(|caller| Effect::CommandResult(caller, result)),
-        );
+        self.effects.extend(sender.caller.map(|caller| Effect::CommandResult(caller, result)));
     }
 
     fn problem(&self, code: ProblemCode, predicate: &str) -> ApiProblem {

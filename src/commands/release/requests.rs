@@ -26,9 +26,7 @@ pub(crate) fn stored_releases(layout: &Layout, writes: bool) -> BTreeMap<VmId, S
     let mut open = BTreeMap::new();
     let directories = layout.with_spare(layout.releases_dir());
     for path in directories.iter().flat_map(|directory| files(directory)) {
-        let vm = path
-            .file_stem()
-            .and_then(|name| name.to_str()?.parse().ok());
+        let vm = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
         match (vm, host::load::<StoredRelease>(&path, on_damage)) {
             (Some(vm), Ok(LoadResult::Value(stored))) => {
                 open.insert(vm, stored);
@@ -65,9 +63,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
         }
     };
     let paths = entries.flatten().map(|entry| entry.path());
-    paths
-        .filter(|path| path.extension().is_some_and(|e| e == "json"))
-        .collect()
+    paths.filter(|path| path.extension().is_some_and(|e| e == "json")).collect()
 }
 
 /// Stores the request on the disk or in its spare, so that the release continues after a restart of the agent.
@@ -75,9 +71,7 @@ pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> R
     let (layout, file) = (layout.clone(), file(layout, vm));
     let write = move || {
         let written = layout.write_or_spare(file.clone(), |path| host::save(path, &stored));
-        written
-            .map(drop)
-            .map_err(|e| format!("{} cannot be written: {e}", file.display()))
+        written.map(drop).map_err(|e| format!("{} cannot be written: {e}", file.display()))
     };
     let written = pools::LOCAL_RELEASES.run(write).await;
     written.map_err(|e| e.to_string())?
@@ -85,10 +79,8 @@ pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> R
 
 /// Removes the request for `vm` from `place`, if it is there.
 pub(crate) async fn remove(layout: &Layout, vm: VmId, place: Place) -> Result<(), String> {
-    let ([file, spare], files) = (
-        layout.with_spare(file(layout, vm)),
-        Mounted::new(layout.clone()),
-    );
+    let ([file, spare], files) =
+        (layout.with_spare(file(layout, vm)), Mounted::new(layout.clone()));
     let from_disk = move || remove_file(&spare).and(remove_file(&file));
     let from_cluster = move || match cluster::end_release(&files, vm) {
         Err(e) => Err(format!("the release request cannot be removed: {e}")),
@@ -121,11 +113,7 @@ pub(crate) async fn send_to_owner(
         let why = format!("the request to release guest {vm} is not confirmed: {why}");
         ApiProblem::new(ProblemCode::Failed, why)
     };
-    let request = ReleaseRequest {
-        by,
-        since: clock::now(),
-        force,
-    };
+    let request = ReleaseRequest { by, since: clock::now(), force };
     let write = move || {
         let list = VmList::read(&layout).map_err(|e| failed(e.to_string()))?;
         // A request without a guest would release the next guest with this VMID.
@@ -135,15 +123,9 @@ pub(crate) async fn send_to_owner(
         };
         let files = Mounted::new(layout);
         cluster::request_release(&files, vm, &request).map_err(|e| failed(e.to_string()))?;
-        Ok(ReleaseRequested {
-            vmid: vm,
-            node: guest.node.clone(),
-        })
+        Ok(ReleaseRequested { vmid: vm, node: guest.node.clone() })
     };
-    pools::RELEASE_ORDERS
-        .run(write)
-        .await
-        .map_err(|e| failed(e.to_string()))?
+    pools::RELEASE_ORDERS.run(write).await.map_err(|e| failed(e.to_string()))?
 }
 
 /// Whether `manage` has opted `vm` in since the `stored` request. That happens on another node, while this one is down.
@@ -178,11 +160,8 @@ pub(super) async fn hand_over(
     stored: &StoredRelease,
 ) -> Option<NodeName> {
     let layout = layout.clone();
-    let request = ReleaseRequest {
-        by: stored.by.clone(),
-        since: stored.since,
-        force: stored.force,
-    };
+    let request =
+        ReleaseRequest { by: stored.by.clone(), since: stored.since, force: stored.force };
     let write = move || {
         let list = VmList::read(&layout).ok().filter(|list| list.has(vm))?;
         if let Err(why) = cluster::request_release(&Mounted::new(layout), vm, &request) {

@@ -147,16 +147,9 @@ pub(super) fn check_limits(
         let why = "the end of the limits is in the past";
         return refused(ProblemCode::BadRequest, why.to_owned());
     }
-    let Allow {
-        cpu: of_cpu,
-        memory: of_memory,
-    } = managed(kind, vm, state)?.allow;
-    cpu.map_or(Ok(()), |asked| {
-        check(kind, vm, asked, of_cpu, Resource::Cpu)
-    })?;
-    memory.map_or(Ok(()), |asked| {
-        check(kind, vm, asked, of_memory, Resource::Memory)
-    })
+    let Allow { cpu: of_cpu, memory: of_memory } = managed(kind, vm, state)?.allow;
+    cpu.map_or(Ok(()), |asked| check(kind, vm, asked, of_cpu, Resource::Cpu))?;
+    memory.map_or(Ok(()), |asked| check(kind, vm, asked, of_memory, Resource::Memory))
 }
 
 fn check<T: Copy + Ord + Into<Amount>>(

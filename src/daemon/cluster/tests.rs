@@ -21,10 +21,7 @@ fn note(vm: &str) -> AppliedChange {
         at: Moment::default(),
         took: Duration::ZERO,
     };
-    AppliedChange {
-        done,
-        learned: None,
-    }
+    AppliedChange { done, learned: None }
 }
 
 #[test]
@@ -54,14 +51,9 @@ fn while_a_round_runs_the_last_one_counts_for_the_guests_that_it_covered() {
         settled,
         was_agents: false,
     };
-    let last = LastRound {
-        at: Instant::now(),
-        covered: [known].into(),
-    };
-    let findings = ClusterFindings {
-        by_hand: vec![edit(true), edit(false)],
-        ..ClusterFindings::default()
-    };
+    let last = LastRound { at: Instant::now(), covered: [known].into() };
+    let findings =
+        ClusterFindings { by_hand: vec![edit(true), edit(false)], ..ClusterFindings::default() };
     let vms = [(known, seen(true)), (new, seen(true)), (away, seen(false))];
     let findings = last.findings_for(findings, &vms.into());
     assert_eq!(findings.holds.keys().collect::<Vec<_>>(), [&new]);

@@ -21,10 +21,7 @@ const ANSWER_MAX: usize = 4 << 20;
 
 /// Connects to the web service at `place`. Nothing is sent before the certificate was compared.
 pub(super) async fn open(place: &PeerEndpoint) -> Result<SslStream<TcpStream>, String> {
-    let PeerEndpoint {
-        address,
-        certificates,
-    } = place;
+    let PeerEndpoint { address, certificates } = place;
     let failed = |e: &dyn std::fmt::Display| format!("no connection to {address}:{WEB_PORT}: {e}");
     let stream = TcpStream::connect((address.as_str(), WEB_PORT)).await;
     let stream = stream
@@ -35,25 +32,17 @@ pub(super) async fn open(place: &PeerEndpoint) -> Result<SslStream<TcpStream>, S
         // The comparison below replaces the verification of the chain, and is stricter.
         connector.set_verify(SslVerifyMode::NONE);
         let connection = connector.build().configure()?;
-        let connection = connection
-            .verify_hostname(false)
-            .use_server_name_indication(false);
+        let connection = connection.verify_hostname(false).use_server_name_indication(false);
         connection.into_ssl(address)
     };
     let ssl = connector().map_err(|e| failed(&e))?;
     let mut stream = SslStream::new(ssl, stream).map_err(|e| failed(&e))?;
-    Pin::new(&mut stream)
-        .connect()
-        .await
-        .map_err(|e| failed(&e))?;
+    Pin::new(&mut stream).connect().await.map_err(|e| failed(&e))?;
 
     // Accept only a certificate that /etc/pve has for this node.
     let digest = |certificate: &X509| certificate.digest(MessageDigest::sha256()).ok();
     let shown = stream.ssl().peer_certificate();
-    let shown = shown
-        .as_ref()
-        .and_then(digest)
-        .map(|digest| digest.to_vec());
+    let shown = shown.as_ref().and_then(digest).map(|digest| digest.to_vec());
     let is_known = |pem: &String| {
         let own = X509::from_pem(pem.as_bytes()).ok();
         own.as_ref().and_then(digest).map(|digest| digest.to_vec()) == shown
@@ -73,11 +62,7 @@ pub(super) async fn exchange(
     host: &str,
     request: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
-    let effect = if request.method.is_safe() {
-        ""
-    } else {
-        "; the command may have taken effect"
-    };
+    let effect = if request.method.is_safe() { "" } else { "; the command may have taken effect" };
     let mut sent = Request::builder()
         .method(request.method)
         .uri(request.path)

@@ -38,23 +38,14 @@ fn only_the_answers_of_a_vms_own_program_count() {
         };
         let by_profile = BTreeMap::from([("default".to_owned(), Ok(Box::new(own)))]);
         let profile = None;
-        settings.vms.insert(
-            id(vm),
-            VmEntry {
-                profile,
-                by_profile,
-            },
-        );
+        settings.vms.insert(id(vm), VmEntry { profile, by_profile });
     }
     // VM 101 and VM 103 had the program six before the configuration changed.
     let workers = BTreeMap::from([
         (program("four"), worker(&[(101, 4)])),
         (program("six"), worker(&[(101, 6), (102, 6), (103, 6)])),
     ]);
-    let programs = Programs {
-        workers,
-        ..Programs::default()
-    };
+    let programs = Programs { workers, ..Programs::default() };
     let mut readings = crate::fixture::readings_with([vm(101), vm(102), vm(103)]);
     programs.fill_in(&mut readings, &settings);
     let answers = readings.vms.values().map(|vm| {
@@ -73,10 +64,8 @@ fn a_program_without_a_thread_counts_as_failed() {
     let own = settings.profiles.get_mut("default").unwrap();
     (own.policy, own.command) = (PolicyKind::Command, script(""));
     let failure = ProgramAnswer::after_answer(None, Err("no thread".into()), Moment::default());
-    let programs = Programs {
-        without_thread: [(script(""), failure.clone())].into(),
-        ..Programs::default()
-    };
+    let programs =
+        Programs { without_thread: [(script(""), failure.clone())].into(), ..Programs::default() };
     let mut readings = crate::fixture::readings_with([vm(101)]);
     programs.fill_in(&mut readings, &settings);
     assert_eq!(readings.vms[&id(101)].answers[&Resource::Cpu], failure);
@@ -124,12 +113,7 @@ fn a_busy_program_gets_one_question_with_the_usage_of_all_waiting_rounds() {
     let (sender, rounds) = sync_channel(WAITING_ROUNDS);
     for cores in [1, 7, 2] {
         let used = vec![Amount::vcpus(cores)];
-        sender
-            .send(vec![ProgramQuestion {
-                used,
-                ..question(101)
-            }])
-            .unwrap();
+        sender.send(vec![ProgramQuestion { used, ..question(101) }]).unwrap();
     }
     drop(sender);
     let (log, answers) = (NamedTempFile::new().unwrap(), Arc::default());
@@ -144,9 +128,7 @@ fn a_busy_program_gets_one_question_with_the_usage_of_all_waiting_rounds() {
 #[test]
 fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
     let log = NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_writer(log.reopen().unwrap())
-        .finish();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
     let answers = Arc::<Mutex<Answers>>::default();
     let mut conversation = conversation(ANSWER, &answers);
     let questions = [101, 102].map(question);
@@ -154,12 +136,8 @@ fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
         for _ in 0..3 {
             conversation.round(&questions).unwrap();
             let answers = answers.lock().unwrap();
-            let failed = |vm| {
-                matches!(
-                    answers[&(id(vm), Resource::Cpu)],
-                    ProgramAnswer::Failed { .. }
-                )
-            };
+            let failed =
+                |vm| matches!(answers[&(id(vm), Resource::Cpu)], ProgramAnswer::Failed { .. });
             assert_eq!([failed(101), failed(102)], [false, true]);
         }
         conversation.program = script(&format!("while {ANSWER}; do :; done"));
@@ -179,10 +157,7 @@ fn a_program_that_ends_at_each_second_question_is_one_line_in_the_journal() {
 #[test]
 fn the_answers_about_a_deleted_vm_are_removed() {
     let workers = BTreeMap::from([(script(""), worker(&[(101, 4), (102, 6)]))]);
-    let programs = Programs {
-        workers,
-        ..Programs::default()
-    };
+    let programs = Programs { workers, ..Programs::default() };
     programs.retain_vms(|vm| vm == id(102));
     let answers = programs.workers[&script("")].answers();
     assert!(answers.keys().eq([&(id(102), Resource::Cpu)]));
@@ -194,10 +169,9 @@ fn an_old_answer_stays_only_while_the_program_gets_questions_about_the_vm() {
         workers: [(Argv::default(), worker(&[(101, 4), (102, 4)]))].into(),
         ..Programs::default()
     };
-    for (oldest, kept) in [
-        (NOW, vec![id(101), id(102)]),
-        (NOW + Duration::from_secs(1), vec![id(101)]),
-    ] {
+    for (oldest, kept) in
+        [(NOW, vec![id(101), id(102)]), (NOW + Duration::from_secs(1), vec![id(101)])]
+    {
         programs.send_questions(vec![question(101)], oldest);
         assert!(!programs.are_busy());
         let answers = programs.workers[&Argv::default()].answers();

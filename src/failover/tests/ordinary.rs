@@ -21,14 +21,7 @@ struct Guest {
 
 /// An HA VM. The first digit of `id` is its node.
 fn vm(id: u32, gib: u64, storage: &'static str) -> Guest {
-    Guest {
-        id,
-        node: id / 100,
-        kind: GuestKind::Qemu,
-        gib,
-        storage,
-        has_ha: true,
-    }
+    Guest { id, node: id / 100, kind: GuestKind::Qemu, gib, storage, has_ha: true }
 }
 
 /// A cluster with an agent on each node, in virtual time.
@@ -46,10 +39,7 @@ struct Site {
 impl Site {
     fn new(nodes: &[(u64, u64)], guests: impl IntoIterator<Item = Guest>) -> Self {
         let lab = Lab::empty();
-        lab.write(
-            "storage.cfg",
-            "lvmthin: local-lvm\n\nzfspool: tank\n\nnfs: nas\n\nrbd: ceph\n",
-        );
+        lab.write("storage.cfg", "lvmthin: local-lvm\n\nzfspool: tank\n\nnfs: nas\n\nrbd: ceph\n");
         Self {
             lab,
             nodes: nodes.to_vec(),
@@ -66,23 +56,13 @@ impl Site {
         let (lab, used) = (&self.lab, Mib(300));
         let (mut members, mut list) = (BTreeMap::new(), BTreeMap::new());
         let (mut rrd, mut resources) = (String::new(), String::new());
-        for Guest {
-            id,
-            node,
-            kind,
-            gib,
-            storage,
-            has_ha,
-        } in &self.guests
-        {
+        for Guest { id, node, kind, gib, storage, has_ha } in &self.guests {
             let (service, folder, disk) = match kind {
                 GuestKind::Qemu => ("vm", "qemu-server", "scsi0"),
                 GuestKind::Lxc => ("ct", "lxc", "rootfs"),
             };
-            let config = format!(
-                "cores: 2\nmemory: {}\n{disk}: {storage}:vm-{id}-disk-0\n",
-                gib << 10
-            );
+            let config =
+                format!("cores: 2\nmemory: {}\n{disk}: {storage}:vm-{id}-disk-0\n", gib << 10);
             lab.write(&format!("nodes/pve{node}/{folder}/{id}.conf"), &config);
             list.insert(
                 id,
@@ -95,20 +75,12 @@ impl Site {
             let online = u8::from(self.offline != Some(node));
             members.insert(format!("pve{node}"), json!({"online": online}));
             rrd += &format!("pve2-node/pve{node}:9::1:0.4:16:0.1:0:{}:0\n", memory << 30);
-            let here = self
-                .guests
-                .iter()
-                .filter(|it| it.node == node && self.has_peaks);
+            let here = self.guests.iter().filter(|it| it.node == node && self.has_peaks);
             let guests = here.map(|it| json!({"vmid": it.id, "peak": used}));
             let offer = json!({"kept": kept << 10, "counted": "all_guests", "guests": Vec::from_iter(guests)});
-            lab.report(node, 100, |it| {
-                it.offer = serde_json::from_value(offer).unwrap()
-            });
+            lab.report(node, 100, |it| it.offer = serde_json::from_value(offer).unwrap());
         }
-        lab.write(
-            ".members",
-            &json!({"nodename": "pve1", "nodelist": members}).to_string(),
-        );
+        lab.write(".members", &json!({"nodename": "pve1", "nodelist": members}).to_string());
         lab.write(".vmlist", &json!({"version": 1, "ids": list}).to_string());
         lab.write(".rrd", &rrd);
         lab.write("ha/resources.cfg", &resources);
@@ -116,25 +88,16 @@ impl Site {
     }
 
     fn texts(&self) -> Vec<String> {
-        self.answer()
-            .nodes
-            .into_iter()
-            .map(|it| it.ha.text)
-            .collect()
+        self.answer().nodes.into_iter().map(|it| it.ha.text).collect()
     }
 
     /// The problems that are open at any time of the next `minutes`.
     fn problems(&mut self, minutes: u32) -> Vec<String> {
         let (answer, mut seen) = (self.answer(), BTreeSet::new());
-        let nodes = Cluster::read(&self.lab.layout, NOW)
-            .unwrap()
-            .unwrap()
-            .facts
-            .nodes;
+        let nodes = Cluster::read(&self.lab.layout, NOW).unwrap().unwrap().facts.nodes;
         for _ in 0..minutes {
             self.now += Duration::from_secs(60);
-            self.warnings
-                .follow_nodes(&nodes, &nodes[0].name, false, self.now);
+            self.warnings.follow_nodes(&nodes, &nodes[0].name, false, self.now);
             self.warnings.judge(&answer, |_| true, self.now);
             seen.extend(self.warnings.open.keys().map(ToString::to_string));
         }
@@ -146,10 +109,7 @@ impl Site {
         let count = self.nodes.len() as u32;
         for node in 1..=count {
             assert_eq!(self.problems(1), NONE);
-            let moved = self
-                .guests
-                .iter_mut()
-                .filter(|it| it.has_ha && it.node == node);
+            let moved = self.guests.iter_mut().filter(|it| it.has_ha && it.node == node);
             moved.for_each(|it| it.node = node % count + 1);
             let status = json!({"node_status": {format!("pve{node}"): "maintenance"}});
             self.lab.write("ha/manager_status", &status.to_string());
@@ -179,44 +139,27 @@ fn two_nodes_with_a_qdevice_and_zfs_replication() {
         provider: corosync_votequorum\n}\n");
 
     let job = |id: u32| {
-        format!(
-            "local: {id}-0\n\tsource pve{}\n\ttarget pve{}\n\n",
-            id / 100,
-            3 - id / 100
-        )
+        format!("local: {id}-0\n\tsource pve{}\n\ttarget pve{}\n\n", id / 100, 3 - id / 100)
     };
-    site.lab
-        .write("replication.cfg", &[101, 201].map(job).concat());
-    assert_eq!(
-        site.texts(),
-        ["no: a disk of guest 102 is not on pve2", "yes"]
-    );
+    site.lab.write("replication.cfg", &[101, 201].map(job).concat());
+    assert_eq!(site.texts(), ["no: a disk of guest 102 is not on pve2", "yes"]);
     assert_eq!(site.problems(5), ["failover-start"]);
     assert!(site.notes("replicate them"));
     site.guests[2].gib = 48;
     assert_eq!(site.problems(5), ["failover", "failover-start"]);
     site.guests[2].gib = 16;
 
-    site.lab
-        .write("replication.cfg", &[101, 102, 201].map(job).concat());
+    site.lab.write("replication.cfg", &[101, 102, 201].map(job).concat());
     assert_eq!(site.texts(), ["yes"; 2]);
     site.reboots_quietly();
 }
 
 #[test]
 fn three_mini_pcs_with_many_containers_and_local_disks() {
-    let container = |id| Guest {
-        kind: GuestKind::Lxc,
-        has_ha: false,
-        ..vm(id, 4, "local-lvm")
-    };
+    let container = |id| Guest { kind: GuestKind::Lxc, has_ha: false, ..vm(id, 4, "local-lvm") };
     let ids = (101..108).chain(201..208).chain(301..309);
     let mut site = Site::new(&[(16, 4), (16, 4), (32, 4)], ids.map(container));
-    assert!(
-        site.answer()
-            .summary
-            .ends_with("a disk of guest 101 is not on pve2.")
-    );
+    assert!(site.answer().summary.ends_with("a disk of guest 101 is not on pve2."));
     assert_eq!(site.problems(5), NONE, "nobody has asked for HA");
 
     (site.guests[0].has_ha, site.has_peaks) = (true, false);
@@ -236,20 +179,13 @@ fn three_mini_pcs_with_many_containers_and_local_disks() {
 fn three_nodes_with_ceph() {
     let guests = [101, 102, 103, 201, 202, 203].map(|id| vm(id, 12, "ceph"));
     let mut site = Site::new(&[(128, 18), (128, 18), (48, 18)], guests);
-    site.lab
-        .write("datacenter.cfg", "crs: ha-rebalance-on-start=1\n");
+    site.lab.write("datacenter.cfg", "crs: ha-rebalance-on-start=1\n");
     let answer = site.answer();
     assert_eq!(answer.nodes[0].ha.text, "no: 7 GiB lacking on pve3");
-    assert_eq!(
-        answer.moves[0],
-        "HA guests of pve1: 101, 102, 103 to pve3 (full)."
-    );
+    assert_eq!(answer.moves[0], "HA guests of pve1: 101, 102, 103 to pve3 (full).");
     assert_eq!(site.problems(5), ["failover"]);
     let crs = "ha=static,ha-rebalance-on-start=1";
-    assert_eq!(
-        answer.next[0].command,
-        format!("pvesh set /cluster/options --crs {crs}")
-    );
+    assert_eq!(answer.next[0].command, format!("pvesh set /cluster/options --crs {crs}"));
 
     site.lab.write("datacenter.cfg", &format!("crs: {crs}\n"));
     assert_eq!(site.texts(), ["yes"; 3]);
@@ -269,10 +205,7 @@ fn guests_that_are_kept_apart_are_a_remark_and_hide_no_lack_of_memory() {
         "resource-affinity: a\n\taffinity negative\n\tresources vm:101,vm:201,vm:301\n",
     );
     let answer = site.answer();
-    assert_eq!(
-        answer.moves[0],
-        "HA guests of pve1: 101 would stay down because of an HA rule."
-    );
+    assert_eq!(answer.moves[0], "HA guests of pve1: 101 would stay down because of an HA rule.");
     assert!(answer.spare.unwrap().count > 0);
     assert_eq!(site.problems(60), NONE);
     site.guests.push(vm(102, 58, "ceph"));

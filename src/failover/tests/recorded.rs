@@ -25,15 +25,8 @@ fn each_guest_starts_where_the_real_manager_started_it() {
     assert_eq!(recordings.lines().count(), 22);
     let mut differences = Vec::new();
     for line in recordings.lines() {
-        let (
-            Recording {
-                name,
-                manager,
-                files,
-                losses,
-            },
-            lab,
-        ) = (serde_json::from_str(line).unwrap(), Lab::empty());
+        let (Recording { name, manager, files, losses }, lab) =
+            (serde_json::from_str(line).unwrap(), Lab::empty());
         files.iter().for_each(|(path, text)| lab.write(path, text));
         let mut facts = Cluster::read(&lab.layout, NOW).unwrap().unwrap().facts;
         facts.counted = Some(match manager.as_str() {
@@ -47,9 +40,7 @@ fn each_guest_starts_where_the_real_manager_started_it() {
             .filter(|node| node.agent.is_err())
             .filter_map(|node| node.size.as_mut())
         {
-            let reserve = vm_autoscale_model::Settings::default()
-                .host
-                .reserve(size.memory);
+            let reserve = vm_autoscale_model::Settings::default().host.reserve(size.memory);
             size.for_guests = (size.for_guests + reserve).saturating_sub(Mib::gib(2));
         }
         // The recorded lacks have the containers at their limits.
@@ -64,24 +55,14 @@ fn each_guest_starts_where_the_real_manager_started_it() {
                 .placement
                 .iter()
                 .flat_map(|it| it.guests.iter().map(|vm| (*vm, Some(it.node.clone()))));
-            let down = ha
-                .stays_down
-                .iter()
-                .chain(&ha.cannot_start)
-                .map(|vm| (*vm, None));
+            let down = ha.stays_down.iter().chain(&ha.cannot_start).map(|vm| (*vm, None));
             let ours = (BTreeMap::from_iter(placed.chain(down)), ha.lacks_mib);
-            let real = loss
-                .starts_on
-                .into_iter()
-                .map(|(it, to)| (it[3..].parse().unwrap(), to));
+            let real = loss.starts_on.into_iter().map(|(it, to)| (it[3..].parse().unwrap(), to));
             let real = (real.collect(), loss.lacks_mib.into_values().sum());
             if ours != real {
                 differences.push(format!("{name}, {node}:\n{ours:?}\n{real:?}"));
             }
-            assert!(
-                without_agents.nodes[at].ha.answer >= ha.answer,
-                "{name}, {node}"
-            );
+            assert!(without_agents.nodes[at].ha.answer >= ha.answer, "{name}, {node}");
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));

@@ -35,10 +35,7 @@ pub(super) fn write(root: &Path, scenario: &Scenario) -> Result<()> {
     let billed = fleet::running(scenario)
         .map(|(id, config, _)| billed_guest(id, &VmConfig::parse(config)))
         .collect::<Result<Vec<_>>>()?;
-    let released = billed.clone().into_iter().map(|guest| PastGuest {
-        profile: None,
-        ..guest
-    });
+    let released = billed.clone().into_iter().map(|guest| PastGuest { profile: None, ..guest });
     let (now, zone) = (clock::now(), Zone::from(jiff::tz::TimeZone::system()));
     let [last, this] = month_starts(now, &zone).context("the clock is outside the calendar")?;
     let path = Layout::new(root).data_dir().join(LEDGER_FILE);
@@ -49,12 +46,7 @@ pub(super) fn write(root: &Path, scenario: &Scenario) -> Result<()> {
 fn billed_guest(id: u32, config: &VmConfig) -> Result<PastGuest> {
     let pool = fleet::pool_of(id);
     Ok(PastGuest {
-        guest: Guest::new(
-            id.try_into()?,
-            config.kind(),
-            config.uuid.clone(),
-            &config.name,
-        ),
+        guest: Guest::new(id.try_into()?, config.kind(), config.uuid.clone(), &config.name),
         profile: pool.map(|_| "customer".to_owned()),
         pool: pool.map(str::to_owned),
         tags: config.tags.clone(),

@@ -171,10 +171,7 @@ impl Cluster {
         set_writable(&self.shared(), quorate)?;
         for (name, testbed) in self.nodes.iter().filter(|(name, _)| self.online[*name]) {
             for (node, &online) in self.online.iter().filter(|(other, _)| *other != name) {
-                let is = OtherSpec {
-                    online,
-                    ..OtherSpec::default()
-                };
+                let is = OtherSpec { online, ..OtherSpec::default() };
                 let node = node.clone();
                 testbed.order(&Command::Other { node, is }).await?;
             }
@@ -213,14 +210,7 @@ fn scenario(number: u32, count: u32, broadcasts: &Path) -> Scenario {
     // The node knows the loads of all VMs that can come to it.
     let foreign = others().flat_map(vms).map(|(id, vm)| {
         let (config, running) = (None, false);
-        (
-            id,
-            VmSpec {
-                config,
-                running,
-                ..vm
-            },
-        )
+        (id, VmSpec { config, running, ..vm })
     });
     let [.., high, low] = std::process::id().to_be_bytes();
     Scenario {
@@ -267,9 +257,6 @@ fn container(node: u32) -> (u32, ContainerSpec) {
         "arch: amd64\ncores: 2\nhostname: dns{node}\nmemory: 1024\nonboot: 1\nostype: debian\n\
          rootfs: local-zfs:subvol-{id}-disk-0,size=8G\nswap: 512\nunprivileged: 1\n"
     );
-    let container = ContainerSpec {
-        config,
-        ..ContainerSpec::default()
-    };
+    let container = ContainerSpec { config, ..ContainerSpec::default() };
     (id, container)
 }

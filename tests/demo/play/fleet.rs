@@ -24,11 +24,7 @@ pub(super) fn scenario() -> Result<Scenario> {
     scenario.node.oom_killer = true;
     scenario.node.max_ptes_none = 0;
     let tags = |id: &u32| {
-        if PRODUCTION.contains(id) {
-            "tags: prod\n"
-        } else {
-            ""
-        }
+        if PRODUCTION.contains(id) { "tags: prod\n" } else { "" }
     };
     for (id, vm) in &mut scenario.vms {
         let config = vm.config.get_or_insert_default();

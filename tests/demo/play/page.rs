@@ -41,10 +41,7 @@ pub(super) async fn serve(root: &Path) -> Result<Vec<Child>> {
     let mut all = vec![web];
     for (name, member) in Members::read(&Layout::new(root))?.nodes {
         if let Some(ip) = member.ip.filter(|ip| ip.starts_with("127.")) {
-            let (root, listen) = (
-                root.with_file_name(name.as_str()),
-                format!("{ip}:{WEB_PORT}"),
-            );
+            let (root, listen) = (root.with_file_name(name.as_str()), format!("{ip}:{WEB_PORT}"));
             all.push(start(&root, &listen, &address).await?.0);
         }
     }
@@ -71,9 +68,8 @@ async fn start(root: &Path, listen: &str, login: &str) -> Result<(Child, String)
         let has_ended = web.try_wait()?.is_some();
         let said = fs::read_to_string(&log)?;
         ensure!(!has_ended, "the web page did not start: {said}");
-        if let Some((page, _)) = said
-            .split_once("the page is on ")
-            .and_then(|(_, rest)| rest.split_once('\n'))
+        if let Some((page, _)) =
+            said.split_once("the page is on ").and_then(|(_, rest)| rest.split_once('\n'))
         {
             return Ok((web, page.to_owned()));
         }
@@ -85,11 +81,7 @@ async fn start(root: &Path, listen: &str, login: &str) -> Result<(Child, String)
 /// make the agent run programs.
 fn require_secret(root: &Path, secret: &str) -> Result<()> {
     let path = root.join(STATE_DIR).join("pvedaemon");
-    let mut file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     Ok(write!(file, "requires {secret}")?)
 }
 
@@ -105,16 +97,8 @@ async fn log_in(listener: TcpListener, page: String, secret: String) {
         tokio::spawn(async move {
             let mut lines = BufReader::new(&mut stream).lines();
             let has_secret = lines.next_line().await? == Some(expected);
-            while lines
-                .next_line()
-                .await?
-                .is_some_and(|line| !line.is_empty())
-            {}
-            let answer = if has_secret {
-                granted.as_str()
-            } else {
-                REFUSED
-            };
+            while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+            let answer = if has_secret { granted.as_str() } else { REFUSED };
             stream.write_all(answer.as_bytes()).await
         });
     }

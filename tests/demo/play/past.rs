@@ -46,17 +46,10 @@ pub(super) fn write(root: &Path, scenario: &Scenario, samples: bool) -> Result<(
         return Ok(());
     }
     let data = Layout::new(root).data_dir();
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o750)
-        .create(&data)?;
+    DirBuilder::new().recursive(true).mode(0o750).create(&data)?;
     // The history keeps minutes for two days. Before that, one sample stands for a quarter of an hour.
     let length = |minute: usize| {
-        if minute < MINUTES - 2 * DAY - 120 {
-            15 - (begin + minute) % 15
-        } else {
-            1
-        }
+        if minute < MINUTES - 2 * DAY - 120 { 15 - (begin + minute) % 15 } else { 1 }
     };
     let starts = std::iter::successors(Some(0), |minute: &usize| Some(minute + length(*minute)));
     let minutes = starts.take_while(|minute| *minute < MINUTES).map(|minute| {
@@ -81,12 +74,7 @@ impl Past {
             "home" => Shape::Leak,
             _ => Shape::Office,
         };
-        let generated = loads::Load {
-            shape,
-            seed: id.into(),
-            cores,
-            memory_mib,
-        };
+        let generated = loads::Load { shape, seed: id.into(), cores, memory_mib };
         // What the kernel of a simulated guest adds to its programs, in MiB.
         let kernel = match config.kind() {
             GuestKind::Qemu => 234.0 + 0.016 * config.memory.as_f64(),
@@ -94,20 +82,11 @@ impl Past {
         };
         // A load begins on a Monday, and 1970 began on a Thursday.
         let since_monday = (begin + 3 * DAY) % (7 * DAY);
-        let used = generated
-            .points()
-            .skip(since_monday)
-            .take(MINUTES)
-            .map(|wanted| Point {
-                cores: wanted.cores.min(config.cores_given().as_f64()),
-                memory_mib: (wanted.memory_mib + kernel).min(config.memory.as_f64()),
-            });
-        Ok(Self {
-            id: id.try_into()?,
-            used: used.collect(),
-            cache: load.files_mib,
-            config,
-        })
+        let used = generated.points().skip(since_monday).take(MINUTES).map(|wanted| Point {
+            cores: wanted.cores.min(config.cores_given().as_f64()),
+            memory_mib: (wanted.memory_mib + kernel).min(config.memory.as_f64()),
+        });
+        Ok(Self { id: id.try_into()?, used: used.collect(), cache: load.files_mib, config })
     }
 
     /// The lines of the record of Proxmox VE. To keep the file small, older times have only their busiest minutes.

@@ -67,11 +67,7 @@ fn state(root: &Path, file: &str) -> PathBuf {
 
 /// Notes whether the node under `root` is on.
 pub(super) fn mark(root: &Path, on: bool) -> std::io::Result<()> {
-    if on {
-        fs::remove_file(state(root, "off"))
-    } else {
-        fs::write(state(root, "off"), "")
-    }
+    if on { fs::remove_file(state(root, "off")) } else { fs::write(state(root, "off"), "") }
 }
 
 /// Fails if the node under `root` is off.
@@ -107,10 +103,7 @@ pub(crate) fn ssh(root: &Path, words: &[String]) -> Result<()> {
         }
     };
     let root = find(root, host)?;
-    ensure!(
-        check_power(&root).is_ok(),
-        "ssh: connect to host {host} port 22: No route to host"
-    );
+    ensure!(check_power(&root).is_ok(), "ssh: connect to host {host} port 22: No route to host");
     let mut shell = bash(&root)?;
     let command = Vec::from_iter(words.map(String::as_str)).join(" ");
     if command.is_empty() {
@@ -133,10 +126,7 @@ pub(crate) fn power(root: &Path, words: &[String]) -> Result<()> {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a process of its own with one thread"
-)]
+#[expect(clippy::disallowed_methods, reason = "a process of its own with one thread")]
 fn switch(root: &Path, on: bool) -> Result<()> {
     fs::write(state(root, "wish"), on.to_string())?;
     // The file also disappears when the cluster ends.

@@ -22,10 +22,7 @@ pub struct Started {
 /// Logs the start of `name` with `words`. Prints an error if the log cannot be written.
 pub fn remember(root: &Path, name: &str, words: &[String]) {
     let argv = std::iter::once(name.to_owned()).chain(words.iter().cloned());
-    let started = Started {
-        at_ms: unix_millis(),
-        argv: argv.collect(),
-    };
+    let started = Started { at_ms: unix_millis(), argv: argv.collect() };
     let log = root.join("var/lib/pve-sim/commands.log");
     let opened = File::options().create(true).append(true).open(log);
     if let (Ok(mut log), Ok(line)) = (opened, serde_json::to_string(&started)) {

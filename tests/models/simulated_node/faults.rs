@@ -135,12 +135,7 @@ impl Faults {
         for (position, rule) in raw.into_iter().enumerate() {
             let identity = format!("{position}:{rule:?}");
             let fits = rule.command == command && occurs_in_order(&rule.args, args);
-            let rule = Rule {
-                identity,
-                times: rule.times,
-                at: rule.at,
-                effect: effect(rule)?,
-            };
+            let rule = Rule { identity, times: rule.times, at: rule.at, effect: effect(rule)? };
             if fits {
                 rules.push(rule);
             }
@@ -159,9 +154,7 @@ impl Faults {
 
     /// Whether options stay pending this time.
     pub(crate) fn leaves_pending(&self) -> Result<bool> {
-        Ok(self
-            .take(|rule| rule.effect == Effect::LeavePending)?
-            .is_some())
+        Ok(self.take(|rule| rule.effect == Effect::LeavePending)?.is_some())
     }
 
     fn take(&self, wanted: impl Fn(&Rule) -> bool) -> Result<Option<Effect>> {
@@ -169,21 +162,13 @@ impl Faults {
         if rules.is_empty() {
             return Ok(None);
         }
-        let mut log = File::options()
-            .create(true)
-            .append(true)
-            .read(true)
-            .open(&self.log)?;
+        let mut log = File::options().create(true).append(true).read(true).open(&self.log)?;
         log.lock()?;
         let mut used = String::new();
         log.read_to_string(&mut used)?;
         let times_used = |rule: &Rule| {
-            let identities = used
-                .lines()
-                .map(|line| line.split('\t').next().unwrap_or_default());
-            identities
-                .filter(|identity| *identity == rule.identity)
-                .count()
+            let identities = used.lines().map(|line| line.split('\t').next().unwrap_or_default());
+            identities.filter(|identity| *identity == rule.identity).count()
         };
         let fresh = |rule: &&Rule| rule.times.is_none_or(|times| times_used(rule) < times);
         let Some(rule) = rules.into_iter().find(fresh) else {
@@ -196,27 +181,21 @@ impl Faults {
 
 fn occurs_in_order(words: &str, args: &[String]) -> bool {
     let mut args = args.iter();
-    words
-        .split_whitespace()
-        .all(|word| args.any(|arg| arg == word))
+    words.split_whitespace().all(|word| args.any(|arg| arg == word))
 }
 
 fn effect(rule: RawRule) -> Result<Effect> {
-    let text = || {
-        rule.text
-            .clone()
-            .with_context(|| format!("fault {:?} needs a text", rule.action))
-    };
+    let text =
+        || rule.text.clone().with_context(|| format!("fault {:?} needs a text", rule.action));
     Ok(match rule.action.as_str() {
         "hang" => Effect::Hang,
         "delay" => {
             let seconds = rule.seconds.context("fault \"delay\" needs seconds")?;
             Effect::Delay(Duration::try_from_secs_f64(seconds)?)
         }
-        "fail" => Effect::Fail {
-            text: text()?,
-            code: rule.code.context("fault \"fail\" needs a code")?,
-        },
+        "fail" => {
+            Effect::Fail { text: text()?, code: rule.code.context("fault \"fail\" needs a code")? }
+        }
         "nothing" => Effect::Nothing,
         "warn" => Effect::Warn(text()?),
         "kill" => Effect::Kill,
@@ -250,11 +229,7 @@ mod tests {
             ("config 101", false),
         ] {
             let (_root, faults) = loaded(yaml, args);
-            assert_eq!(
-                faults.unwrap().at(Point::Start).unwrap().is_some(),
-                fits,
-                "{args}"
-            );
+            assert_eq!(faults.unwrap().at(Point::Start).unwrap().is_some(), fits, "{args}");
         }
     }
 
@@ -277,10 +252,7 @@ mod tests {
         let (_root, faults) = loaded(yaml, "set 101");
         let faults = faults.unwrap();
         let struck = || faults.at(Point::Start).unwrap();
-        assert_eq!(
-            [struck(), struck()],
-            [Some(Effect::Nothing), Some(Effect::Kill)]
-        );
+        assert_eq!([struck(), struck()], [Some(Effect::Nothing), Some(Effect::Kill)]);
     }
 
     #[test]

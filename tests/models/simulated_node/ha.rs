@@ -144,10 +144,9 @@ impl Manager {
         };
         let resources = String::from_iter(self.service_status.iter().map(section));
         let dir = etc_pve.join("ha");
-        for (name, text) in [
-            ("manager_status", serde_json::to_string(self)?),
-            ("resources.cfg", resources),
-        ] {
+        for (name, text) in
+            [("manager_status", serde_json::to_string(self)?), ("resources.cfg", resources)]
+        {
             let (path, made) = (dir.join(name), dir.join(format!("{name}.tmp")));
             if fs::read_to_string(&path).is_ok_and(|old| old == text) {
                 continue;

@@ -93,10 +93,7 @@ impl VmConfig {
     fn each_section(&mut self, mut change: impl FnMut(&mut Keys)) {
         change(&mut self.active);
         change(&mut self.pending);
-        self.special
-            .values_mut()
-            .chain(self.snapshots.values_mut())
-            .for_each(change);
+        self.special.values_mut().chain(self.snapshots.values_mut()).for_each(change);
     }
 
     /// The active value of an option.
@@ -116,19 +113,13 @@ impl VmConfig {
 
     /// The number of sockets, and of cores per socket; each is at least 1.
     pub(crate) fn topology(&self) -> (u64, u64) {
-        let sockets = self
-            .number("sockets")
-            .or_else(|| self.number("smp"))
-            .unwrap_or(1)
-            .max(1);
+        let sockets = self.number("sockets").or_else(|| self.number("smp")).unwrap_or(1).max(1);
         (sockets, self.number("cores").unwrap_or(1).max(1))
     }
 
     /// The active memory in MiB; 512 if it is not configured.
     pub(crate) fn memory_mib(&self) -> u64 {
-        self.get("memory")
-            .and_then(schema::current_memory)
-            .unwrap_or(512)
+        self.get("memory").and_then(schema::current_memory).unwrap_or(512)
     }
 
     /// Whether `feature` (`cpu`, `memory`, …) can be changed while the VM runs.
@@ -139,11 +130,7 @@ impl VmConfig {
 
     /// The options that wait for deletion.
     pub(crate) fn pending_deletes(&self) -> PendingDeletes {
-        let list = self
-            .pending
-            .get("delete")
-            .map(String::as_str)
-            .unwrap_or_default();
+        let list = self.pending.get("delete").map(String::as_str).unwrap_or_default();
         schema::split_list(list)
             .map(|entry| match entry.strip_prefix('!') {
                 Some(option) => (option.to_owned(), true),
@@ -158,15 +145,10 @@ impl VmConfig {
             self.pending.remove("delete");
             return;
         }
-        let entries = deletes.iter().map(|(option, force)| {
-            if *force {
-                format!("!{option}")
-            } else {
-                option.clone()
-            }
-        });
-        self.pending
-            .insert("delete".to_owned(), entries.collect::<Vec<_>>().join(","));
+        let entries = deletes
+            .iter()
+            .map(|(option, force)| if *force { format!("!{option}") } else { option.clone() });
+        self.pending.insert("delete".to_owned(), entries.collect::<Vec<_>>().join(","));
     }
 
     /// Removes one option from the list of options that wait for deletion.
@@ -257,9 +239,7 @@ pub(crate) fn comment_lines(notes: &str) -> String {
         return String::new();
     }
     let lines = notes.trim_end_matches('\n').split_terminator('\n');
-    lines
-        .map(|line| format!("#{}\n", encode_text(line)))
-        .collect()
+    lines.map(|line| format!("#{}\n", encode_text(line))).collect()
 }
 
 fn section_name(line: &str) -> Option<&str> {
@@ -288,10 +268,7 @@ fn read_line(keys: &mut Keys, line: &str, pending: bool, informative: bool) -> R
     }
     let value = value_after_colon(value).ok_or_else(unparsable)?;
     match key {
-        "description" => keys
-            .entry(key.to_owned())
-            .or_default()
-            .push_str(&decode_text(value)),
+        "description" => keys.entry(key.to_owned()).or_default().push_str(&decode_text(value)),
         "delete" if !pending => {
             return Err("property 'delete' is only allowed in [PENDING]".to_owned());
         }

@@ -150,9 +150,7 @@ fn in_shell(
     called_as: &Path,
     command: fn(&Path, &[String]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let words = env::args_os()
-        .skip(1)
-        .map(|word| word.display().to_string());
+    let words = env::args_os().skip(1).map(|word| word.display().to_string());
     command(&root_of(called_as), &Vec::from_iter(words))
 }
 
@@ -163,10 +161,8 @@ fn as_command(
     command: fn(PathBuf, Vec<String>) -> ExitCode,
 ) -> ExitCode {
     let root = root_of(called_as);
-    let words: Vec<String> = env::args_os()
-        .skip(1)
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect();
+    let words: Vec<String> =
+        env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     commands::remember(&root, name, &words);
     command(root, words)
 }
@@ -174,25 +170,17 @@ fn as_command(
 /// Runs the node, or a command for tests and the demo.
 fn as_node() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Node {
-            root,
-            scenario,
-            with_parent,
-        } => node::run(&root, scenario.as_deref(), with_parent),
+        Command::Node { root, scenario, with_parent } => {
+            node::run(&root, scenario.as_deref(), with_parent)
+        }
         Command::Demo { plain } => demo::run(plain),
         Command::Play { nodes, page } => demo::play(nodes, page),
-        Command::SendEvents {
-            spool,
-            url,
-            first,
-            events,
-        } => event_sender::run(&spool, &url, first..first + events),
-        Command::Shrinks {
-            root,
-            containers,
-            times,
-            seed,
-        } => shrinks::run(&root, &containers.collect::<Vec<_>>(), times, seed),
+        Command::SendEvents { spool, url, first, events } => {
+            event_sender::run(&spool, &url, first..first + events)
+        }
+        Command::Shrinks { root, containers, times, seed } => {
+            shrinks::run(&root, &containers.collect::<Vec<_>>(), times, seed)
+        }
         Command::Record { database, minute } => recorder::run(&database, minute),
     };
     ended(result)

@@ -16,10 +16,8 @@ use vm_autoscale_notify::Notifier;
 /// Sends one event for each of these VMs, prints `queued VMID` after each, and then waits until it is killed.
 pub(crate) fn run(spool: &Path, url: &str, vms: Range<u32>) -> Result<()> {
     set_pdeathsig(Signal::SIGKILL)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let notifier = Notifier::start(&unlimited(url), spool, around());
         for id in vms {

@@ -21,10 +21,7 @@ pub(crate) fn run(database: &Path, minute: i64) -> Result<()> {
         let now = Moment::from_millis(minute * 60_000);
         recorder.record(now, &samples.collect::<Vec<_>>(), hour, Mib(64));
         println!("{minute}");
-        #[allow(
-            clippy::disallowed_methods,
-            reason = "the process of a test, without a runtime"
-        )]
+        #[allow(clippy::disallowed_methods, reason = "the process of a test, without a runtime")]
         std::thread::sleep(Duration::from_micros(300));
     }
     Ok(())

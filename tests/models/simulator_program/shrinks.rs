@@ -30,9 +30,7 @@ struct Tally {
 
 /// Shrinks each of the `containers` `times` times, and prints the number of each outcome.
 pub(crate) fn run(root: &Path, containers: &[u32], times: u32, seed: u64) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let tally = runtime.block_on(async {
         let layout = Layout::new(root);
         let mut running = tokio::task::JoinSet::new();
@@ -113,10 +111,7 @@ async fn wait_until_configured(executor: &Executor, vm: VmId, size: Mib) {
 
 /// Whether a change was skipped for one of the time limits of the executor.
 fn is_late(why: &OutcomeCause) -> bool {
-    matches!(
-        why,
-        OutcomeCause::Expired { .. } | OutcomeCause::EtcPveSilent { .. }
-    )
+    matches!(why, OutcomeCause::Expired { .. } | OutcomeCause::EtcPveSilent { .. })
 }
 
 /// Whether `pct config` or a read of the control group exceeded its time limit. The executor has set no hard limit then.

@@ -85,10 +85,7 @@ impl Node {
 
     /// The other node `node` fails, and high availability starts its `vms` here, all at once. Does not wait for their boot.
     pub fn take_over(&self, node: &str, vms: &[u32]) {
-        let is = OtherSpec {
-            online: false,
-            ..OtherSpec::default()
-        };
+        let is = OtherSpec { online: false, ..OtherSpec::default() };
         let node = node.to_owned();
         self.control(&Command::Other { node, is });
         for &vm in vms {
@@ -104,21 +101,14 @@ impl Node {
     /// `balloon_mib` is the balloon's target there, if it is not the one in the file.
     #[track_caller]
     pub fn begin_migration(&self, vm: u32, mib_per_s: f64, balloon_mib: Option<u64>) {
-        self.control(&Command::Incoming {
-            vm,
-            mib_per_s,
-            balloon_mib,
-            last_vcpu: 0,
-        });
+        self.control(&Command::Incoming { vm, mib_per_s, balloon_mib, last_vcpu: 0 });
         self.await_boot(vm);
     }
 
     /// Waits for the memory of `vm`, moves its file to this node, and lets the guest run here. The file is still locked.
     #[track_caller]
     pub fn switch_over(&self, vm: u32) {
-        eventually("the memory has arrived", || {
-            self.vm(vm).outstanding_mib == Some(0)
-        });
+        eventually("the memory has arrived", || self.vm(vm).outstanding_mib == Some(0));
         self.control(&Command::SwitchOver { vm });
     }
 

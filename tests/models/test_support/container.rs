@@ -20,22 +20,15 @@ pub struct Ct {
 impl Ct {
     /// A container with the default options.
     pub fn new(id: u32) -> Self {
-        let ct = Self {
-            id,
-            keys: BTreeMap::new(),
-            raw: String::new(),
-            spec: ContainerSpec::default(),
-        };
+        let ct =
+            Self { id, keys: BTreeMap::new(), raw: String::new(), spec: ContainerSpec::default() };
         ct.set("arch", "amd64")
             .set("cores", 2)
             .set("hostname", format!("ct{id}"))
             .set("memory", 2048)
             .set(
                 "net0",
-                format!(
-                    "name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:{:02X},type=veth",
-                    id % 256
-                ),
+                format!("name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:{:02X},type=veth", id % 256),
             )
             .set("ostype", "debian")
             .set("rootfs", format!("local-lvm:vm-{id}-disk-0,size=8G"))
@@ -100,19 +93,13 @@ impl Ct {
 
     /// The text of the configuration file.
     pub fn config(&self) -> String {
-        let lines = self
-            .keys
-            .iter()
-            .map(|(key, value)| format!("{key}: {value}\n"));
+        let lines = self.keys.iter().map(|(key, value)| format!("{key}: {value}\n"));
         lines.collect::<String>() + &self.raw
     }
 
     /// Adds the container to `scenario`.
     pub fn on(self, scenario: &mut Scenario) {
-        let spec = ContainerSpec {
-            config: self.config(),
-            ..self.spec
-        };
+        let spec = ContainerSpec { config: self.config(), ..self.spec };
         scenario.containers.insert(self.id, spec);
     }
 }
@@ -120,10 +107,7 @@ impl Ct {
 impl Node {
     /// A node with these containers and without VMs.
     pub fn with_containers(containers: impl IntoIterator<Item = Ct>) -> Self {
-        Self::shaped(
-            |scenario| containers.into_iter().for_each(|ct| ct.on(scenario)),
-            [],
-        )
+        Self::shaped(|scenario| containers.into_iter().for_each(|ct| ct.on(scenario)), [])
     }
 
     /// The real state of a running container.

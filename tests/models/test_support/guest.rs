@@ -35,15 +35,9 @@ pub struct Turn {
 /// Waits until no other guest runs. Fails if QEMU or the kernel is missing.
 #[track_caller]
 pub fn turn() -> Turn {
-    let alone = ALONE
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let alone = ALONE.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     match build() {
-        Ok((spec, dir)) => Turn {
-            spec,
-            _dir: dir,
-            _alone: alone,
-        },
+        Ok((spec, dir)) => Turn { spec, _dir: dir, _alone: alone },
         Err(why) => panic!("no real guest here: {why}"),
     }
 }
@@ -53,19 +47,9 @@ pub fn turn() -> Turn {
 pub fn turn_of_debian() -> Turn {
     let [kernel, initrd, disk] =
         ["kernel", "initrd", "disk"].map(|name| home().join("debian").join(name));
-    assert!(
-        disk.exists(),
-        "no Debian guest here: {} is missing",
-        disk.display()
-    );
+    assert!(disk.exists(), "no Debian guest here: {} is missing", disk.display());
     Turn {
-        spec: RealSpec {
-            kernel,
-            initrd,
-            disk,
-            is_installed: true,
-            kernel_options: String::new(),
-        },
+        spec: RealSpec { kernel, initrd, disk, is_installed: true, kernel_options: String::new() },
         ..turn()
     }
 }
@@ -94,13 +78,8 @@ fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
     let disk = dir.path().join("disk");
     let file = fs::File::create(&disk).map_err(|e| e.to_string())?;
     file.set_len(DISK_MIB << 20).map_err(|e| e.to_string())?;
-    let spec = RealSpec {
-        kernel,
-        initrd,
-        disk,
-        is_installed: false,
-        kernel_options: String::new(),
-    };
+    let spec =
+        RealSpec { kernel, initrd, disk, is_installed: false, kernel_options: String::new() };
     Ok((spec, dir))
 }
 
@@ -151,13 +130,7 @@ fn pack(root: &Path, modules: &Path, initrd: &Path) -> std::io::Result<()> {
     fs::set_permissions(root.join("init"), fs::Permissions::from_mode(0o755))?;
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     run(Command::new(rustc)
-        .args([
-            "--edition=2024",
-            "-O",
-            "-C",
-            "target-feature=+crt-static",
-            "-o",
-        ])
+        .args(["--edition=2024", "-O", "-C", "target-feature=+crt-static", "-o"])
         .arg(root.join("bin/hog"))
         .arg(guest.join("hog.rs")))?;
     let archive = format!("find . | cpio -o -H newc --quiet > '{}'", initrd.display());
@@ -207,9 +180,7 @@ impl Serial {
             pause(POLL_INTERVAL);
         };
         stream.set_read_timeout(Some(BOOT)).unwrap();
-        Self {
-            line: BufReader::new(stream),
-        }
+        Self { line: BufReader::new(stream) }
     }
 
     #[track_caller]
@@ -247,10 +218,7 @@ impl Serial {
     #[track_caller]
     pub fn number(&mut self, line: &str) -> u64 {
         let printed = self.run(line);
-        printed
-            .trim()
-            .parse()
-            .unwrap_or_else(|_| panic!("{line}: {printed:?}"))
+        printed.trim().parse().unwrap_or_else(|_| panic!("{line}: {printed:?}"))
     }
 
     /// The number of CPUs in the guest.
@@ -265,9 +233,7 @@ impl Serial {
 
     /// A value of /proc/meminfo in MiB.
     pub fn meminfo(&mut self, key: &str) -> u64 {
-        self.number(&format!(
-            "awk '/^{key}:/ {{print int($2/1024)}}' /proc/meminfo"
-        ))
+        self.number(&format!("awk '/^{key}:/ {{print int($2/1024)}}' /proc/meminfo"))
     }
 
     /// The number of programs that the guest's kernel killed because of missing memory.
@@ -284,10 +250,7 @@ impl Serial {
     fn receive(&mut self) -> String {
         let mut line = String::new();
         let read = self.line.read_line(&mut line);
-        assert!(
-            read.is_ok_and(|n| n > 0),
-            "the guest says no more after {line:?}"
-        );
+        assert!(read.is_ok_and(|n| n > 0), "the guest says no more after {line:?}");
         line.trim_end().to_owned()
     }
 }

@@ -99,10 +99,7 @@ pub fn eventually(what: &str, is_so: impl FnMut() -> bool) {
 pub fn eventually_within(time_limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + time_limit;
     while !settle::polling(&mut is_so) {
-        assert!(
-            Instant::now() < until,
-            "did not happen within {time_limit:?}: {what}"
-        );
+        assert!(Instant::now() < until, "did not happen within {time_limit:?}: {what}");
         pause(POLL_INTERVAL);
     }
 }
@@ -118,13 +115,11 @@ pub fn pause(span: Duration) {
 /// Waits for the next month if it begins within five minutes. The command `ledger` shows only the present month.
 pub fn avoid_end_of_month() {
     // The zone of the agent, which does not get the variable TZ of the tests.
-    let zone = std::fs::read("/etc/localtime").map_or(jiff::tz::TimeZone::UTC, |zone| {
-        jiff::tz::TimeZone::tzif("local", &zone).unwrap()
-    });
+    let zone = std::fs::read("/etc/localtime")
+        .map_or(jiff::tz::TimeZone::UTC, |zone| jiff::tz::TimeZone::tzif("local", &zone).unwrap());
     let month_in = |span| {
         let millis = (vm_autoscale_host::clock::now() + span).as_millis();
-        zone.to_datetime(jiff::Timestamp::from_millisecond(millis).unwrap())
-            .month()
+        zone.to_datetime(jiff::Timestamp::from_millisecond(millis).unwrap()).month()
     };
     while month_in(Duration::ZERO) != month_in(Duration::from_secs(300)) {
         pause(POLL_INTERVAL);
@@ -153,9 +148,7 @@ pub fn library(name: &str, dir: &Path) -> PathBuf {
     let source = repository().join(format!("tests/suites/end_to_end/{name}.c"));
     let library = dir.join(format!("{name}.so"));
     let mut compiler = Process::new("cc");
-    compiler
-        .args(["-shared", "-fPIC", "-o"])
-        .args([&library, &source]);
+    compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
     Run::execute(compiler, "cc").succeeded();
     library
 }

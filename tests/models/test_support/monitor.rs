@@ -30,11 +30,8 @@ impl Monitor {
     pub fn connect_within(path: &Path, limit: Duration) -> io::Result<Self> {
         let stream = UnixStream::connect(path)?;
         stream.set_read_timeout(Some(limit))?;
-        let mut monitor = Self {
-            lines: BufReader::new(stream),
-            greeting: Value::Null,
-            events: Vec::new(),
-        };
+        let mut monitor =
+            Self { lines: BufReader::new(stream), greeting: Value::Null, events: Vec::new() };
         monitor.greeting = monitor.receive()?;
         monitor.ask("qmp_capabilities", json!({}))?;
         Ok(monitor)

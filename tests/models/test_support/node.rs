@@ -62,11 +62,7 @@ impl Node {
         vms: impl IntoIterator<Item = Vm>,
     ) -> Self {
         let mut scenario = Scenario {
-            node: NodeSpec {
-                update_ms: 50,
-                oom_killer: true,
-                ..NodeSpec::default()
-            },
+            node: NodeSpec { update_ms: 50, oom_killer: true, ..NodeSpec::default() },
             vms: vms.into_iter().map(Vm::into_spec).collect(),
             ..Scenario::default()
         };
@@ -221,8 +217,7 @@ impl Node {
     /// The real state of a running VM.
     #[track_caller]
     pub fn vm(&self, id: u32) -> VmTruth {
-        self.running_vm(id)
-            .unwrap_or_else(|| panic!("VM {id} does not run"))
+        self.running_vm(id).unwrap_or_else(|| panic!("VM {id} does not run"))
     }
 
     /// The real state of a VM; `None` if the VM does not run.
@@ -320,9 +315,7 @@ impl Node {
         self.write(&file, &serde_json::to_string(command).unwrap());
         eventually("the node takes a command", || !self.path(&file).exists());
         // The effects are in the real state after its next update.
-        eventually("the node has carried it out", || {
-            self.truth().commands > before
-        });
+        eventually("the node has carried it out", || self.truth().commands > before);
         let rejected = self.state(&format!("control/{name}.rejected"));
         if let Ok(reason) = fs::read_to_string(rejected) {
             panic!("the node cannot do {command:?}: {reason}");

@@ -41,11 +41,7 @@ impl Run {
             let bytes = fs::read(dir.path().join(stream)).unwrap();
             String::from_utf8_lossy(&bytes).into_owned()
         };
-        Self {
-            code: status.code(),
-            stdout: text("stdout"),
-            stderr: text("stderr"),
-        }
+        Self { code: status.code(), stdout: text("stdout"), stderr: text("stderr") }
     }
 
     /// Checks that the command succeeded.
@@ -101,22 +97,14 @@ impl Daemon {
     /// Starts `process` without waiting.
     pub fn start(mut process: Process, root: &Path) -> Self {
         let log = root.join("var/lib/pve-sim/agent.log");
-        let output = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .unwrap();
+        let output = fs::File::options().create(true).append(true).open(&log).unwrap();
         let child = process
             .stdin(Stdio::null())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
             .spawn()
             .unwrap();
-        Self {
-            child,
-            root: root.to_owned(),
-            log,
-        }
+        Self { child, root: root.to_owned(), log }
     }
 
     /// The process ID.
@@ -154,9 +142,7 @@ impl Daemon {
     /// to a command.
     #[track_caller]
     pub fn says(&self, text: &str) {
-        eventually(&format!("the log says {text:?}"), || {
-            self.log().contains(text)
-        });
+        eventually(&format!("the log says {text:?}"), || self.log().contains(text));
     }
 
     /// The state as `status` gets it: from the socket, or else from the file. `None` before the first decision.
@@ -194,9 +180,7 @@ impl Daemon {
         );
         stream.write_all(request.as_bytes()).ok()?;
         let answer = std::io::read_to_string(stream).ok()?;
-        let (_, body) = answer
-            .strip_prefix("HTTP/1.1 200")?
-            .split_once("\r\n\r\n")?;
+        let (_, body) = answer.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
         let mut body: serde_json::Value = serde_json::from_str(body).ok()?;
         Some(body.get_mut("data").expect("the data").take())
     }
@@ -218,9 +202,7 @@ impl Daemon {
     pub fn await_decisions(&self, count: usize) {
         for _ in 0..count {
             let last = self.state().map(|state| state["at"].clone());
-            self.eventually("the next decision", |state| {
-                Some(&state["at"]) != last.as_ref()
-            });
+            self.eventually("the next decision", |state| Some(&state["at"]) != last.as_ref());
         }
     }
 

@@ -19,14 +19,7 @@ static DIRECTORY: LazyLock<PathBuf> = LazyLock::new(|| {
         };
         let mut cargo = Command::new(env!("CARGO"));
         cargo.current_dir(super::repository());
-        cargo.args([
-            "build",
-            "--quiet",
-            "--locked",
-            "--bins",
-            "--profile",
-            profile,
-        ]);
+        cargo.args(["build", "--quiet", "--locked", "--bins", "--profile", profile]);
         cargo.args(cfg!(feature = "tls").then_some("--features=tls"));
         assert!(cargo.status().unwrap().success(), "{cargo:?} failed");
     }

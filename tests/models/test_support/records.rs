@@ -21,12 +21,7 @@ fn this_minute() -> i64 {
 /// Records `days` with the same usage for the simulated `pvesh`.
 pub fn simulate(node: &Node, vm: u32, cpus: f64, cores: f64, days: i64) {
     let (now, cpu) = (this_minute(), (cores / cpus).min(1.0));
-    let line = |ago| {
-        format!(
-            "{{\"time\":{},\"cpu\":{cpu},\"maxcpu\":{cpus}}}\n",
-            (now - ago) * 60
-        )
-    };
+    let line = |ago| format!("{{\"time\":{},\"cpu\":{cpu},\"maxcpu\":{cpus}}}\n", (now - ago) * 60);
     node.write(
         &format!("{BASE}/pve-vm-9.0/{vm}"),
         &String::from_iter((0..days * DAY).step_by(30).map(line)),
@@ -44,27 +39,16 @@ pub fn create(
     let directory = node.path(BASE).join(directory);
     fs::create_dir_all(&directory).unwrap();
     let (file, now) = (directory.join(vm.to_string()), this_minute());
-    let mut definition = vec![
-        "--step=60".to_owned(),
-        format!("--start={}", (now - ago.end) * 60),
-    ];
+    let mut definition = vec!["--step=60".to_owned(), format!("--start={}", (now - ago.end) * 60)];
     definition
         .extend(["maxcpu", "cpu", "maxmem", "mem"].map(|name| format!("DS:{name}:GAUGE:120:0:U")));
     for how in ["AVERAGE", "MAX"] {
-        definition.extend(
-            steps
-                .iter()
-                .map(|step| format!("RRA:{how}:0.5:{step}:{rows}")),
-        );
+        definition.extend(steps.iter().map(|step| format!("RRA:{how}:0.5:{step}:{rows}")));
     }
     rrdtool("create", &file, &definition);
-    let values = ago.rev().map(|ago| {
-        format!(
-            "{}:4:{}:4294967296:4294967296",
-            (now - ago) * 60,
-            cores(ago) / 4.0
-        )
-    });
+    let values = ago
+        .rev()
+        .map(|ago| format!("{}:4:{}:4294967296:4294967296", (now - ago) * 60, cores(ago) / 4.0));
     for part in Vec::from_iter(values).chunks(5000) {
         rrdtool("update", &file, part);
     }
@@ -80,14 +64,10 @@ fn rrdtool(command: &str, file: &Path, arguments: &[String]) {
 pub fn rrdcached(node: &Node) -> Daemon {
     let socket = node.path("run/rrdcached.sock");
     let mut command = Command::new("rrdcached");
-    command
-        .args(["-g", "-B", "-b"])
-        .arg(node.path(BASE).canonicalize().unwrap());
+    command.args(["-g", "-B", "-b"]).arg(node.path(BASE).canonicalize().unwrap());
     command.arg("-p").arg(node.path("run/rrdcached.pid"));
     command.arg("-l").arg(format!("unix:{}", socket.display()));
     let daemon = Daemon::start(command, node.root());
-    eventually("rrdcached listens", || {
-        std::os::unix::net::UnixStream::connect(&socket).is_ok()
-    });
+    eventually("rrdcached listens", || std::os::unix::net::UnixStream::connect(&socket).is_ok());
     daemon
 }

@@ -31,10 +31,7 @@ impl Terminal {
             ".inputrc",
             "set show-all-if-ambiguous on\nset page-completions off\nset bell-style none\n",
         );
-        write(
-            ".bashrc",
-            &format!("PS1='{PROMPT} '\nsource {scripts}/vm-autoscale.bash\n"),
-        );
+        write(".bashrc", &format!("PS1='{PROMPT} '\nsource {scripts}/vm-autoscale.bash\n"));
         write(
             ".zshrc",
             &format!(
@@ -96,9 +93,7 @@ impl Terminal {
     }
 
     fn is_ready(&self) {
-        eventually("the shell waits for input", || {
-            self.screen().trim() == PROMPT
-        });
+        eventually("the shell waits for input", || self.screen().trim() == PROMPT);
     }
 
     /// Removes the typed text and clears the screen. A shell that is still drawing a list may use the first key for
@@ -149,17 +144,13 @@ impl Terminal {
             let missing = words.iter().filter(|word| !shown.contains(word.as_str()));
             missing.cloned().collect::<Vec<_>>()
         };
-        eventually(&format!("{typed:?} offers {words:?}"), || {
-            missing().is_empty()
-        });
+        eventually(&format!("{typed:?} offers {words:?}"), || missing().is_empty());
     }
 
     /// Checks that Tab after `typed` changes the line to `whole`.
     pub fn completes(&self, typed: &str, whole: &str) {
         self.press_tab_after(typed);
-        eventually(&format!("{typed:?} becomes {whole:?}"), || {
-            self.line() == whole
-        });
+        eventually(&format!("{typed:?} becomes {whole:?}"), || self.line() == whole);
     }
 
     /// The line after Tab was pressed behind `typed`.
@@ -179,8 +170,6 @@ impl Drop for Terminal {
         let shell = self.tmux(&["display-message", "-p", "#{pane_pid}"]);
         self.tmux(&["kill-server"]);
         let command = format!("/proc/{}/cmdline", shell.trim());
-        eventually("the shell has ended", || {
-            fs::read(&command).unwrap_or_default().is_empty()
-        });
+        eventually("the shell has ended", || fs::read(&command).unwrap_or_default().is_empty());
     }
 }

@@ -20,12 +20,8 @@ pub struct Vm {
 impl Vm {
     /// A VM with the default options.
     pub fn new(id: u32) -> Self {
-        let vm = Self {
-            id,
-            keys: BTreeMap::new(),
-            sections: String::new(),
-            spec: VmSpec::default(),
-        };
+        let vm =
+            Self { id, keys: BTreeMap::new(), sections: String::new(), spec: VmSpec::default() };
         vm.set("name", format!("vm{id}"))
             .set("boot", "order=scsi0")
             .set("hotplug", "disk,network,usb,memory,cpu")
@@ -46,9 +42,7 @@ impl Vm {
     /// An unmanaged VM of 2 cores and 4 GiB as the wizard of Proxmox VE creates it, with a stock Debian and its guest agent.
     pub fn stock(id: u32) -> Self {
         let vm = Self::new(id).without_hotplug().without("balloon").tags("");
-        vm.cores(2)
-            .set("agent", 1)
-            .guest(|guest| *guest = GuestSpec::default())
+        vm.cores(2).set("agent", 1).guest(|guest| *guest = GuestSpec::default())
     }
 
     /// Sets an option of the active configuration.
@@ -101,11 +95,7 @@ impl Vm {
 
     /// Sets the tags, separated by semicolons; an empty text means no tags.
     pub fn tags(self, tags: &str) -> Self {
-        if tags.is_empty() {
-            self.without("tags")
-        } else {
-            self.set("tags", tags)
-        }
+        if tags.is_empty() { self.without("tags") } else { self.set("tags", tags) }
     }
 
     /// Sets the CPU demand: a number of cores, or a curve.
@@ -169,10 +159,7 @@ impl Vm {
 
     /// The text of the configuration file, with the options in the order of Proxmox VE.
     pub fn config(&self) -> String {
-        let lines = self
-            .keys
-            .iter()
-            .map(|(key, value)| format!("{key}: {value}\n"));
+        let lines = self.keys.iter().map(|(key, value)| format!("{key}: {value}\n"));
         lines.collect::<String>() + &self.sections
     }
 
@@ -184,12 +171,6 @@ impl Vm {
     /// The VMID, and the description for the scenario.
     pub fn into_spec(self) -> (u32, VmSpec) {
         let config = Some(self.config());
-        (
-            self.id,
-            VmSpec {
-                config,
-                ..self.spec
-            },
-        )
+        (self.id, VmSpec { config, ..self.spec })
     }
 }

@@ -69,10 +69,7 @@ impl Agent {
 
     /// One tick. Returns false when the process was killed in the middle of it.
     pub(crate) fn tick(&mut self, world: &RefCell<World>) -> bool {
-        let files = Handle {
-            world,
-            node: self.node,
-        };
+        let files = Handle { world, node: self.node };
         let Some(readings) = self.observe(world, &files) else {
             return !world.borrow().fate[self.node].dead;
         };
@@ -86,11 +83,7 @@ impl Agent {
             notes: std::mem::take(&mut self.notes),
             report: hourly_report(self.started),
         };
-        for (vm, verified) in self
-            .verified
-            .iter_mut()
-            .filter(|(_, v)| !v.is_stored && quorate)
-        {
+        for (vm, verified) in self.verified.iter_mut().filter(|(_, v)| !v.is_stored && quorate) {
             let facts = world.borrow().agreed_facts(vm.get());
             verified.overtaken |= facts.is_some_and(|facts| facts.owner != self.name);
         }
@@ -128,14 +121,9 @@ impl Agent {
         let outcome = match cleared {
             Err(why) => Outcome::Skipped(why.to_string().into()),
             Ok(_) => {
-                let Amount::Cpu(to) = change.to else {
-                    unreachable!("only CPU is scaled here")
-                };
+                let Amount::Cpu(to) = change.to else { unreachable!("only CPU is scaled here") };
                 // `qm` is a separate process: it finishes even when the agent dies.
-                match world
-                    .borrow_mut()
-                    .qm_set_vcpus(self.node, change.vm.get(), to.ceil())
-                {
+                match world.borrow_mut().qm_set_vcpus(self.node, change.vm.get(), to.ceil()) {
                     Ok(()) => Outcome::Applied,
                     Err(why) => Outcome::Skipped(why.into()),
                 }
@@ -149,13 +137,7 @@ impl Agent {
         }
         let at = Moment::from_millis(world.borrow().clock_ms(self.node));
         let now = Reading::known(change.to, at, Source::Qemu);
-        let done = ChangeResult {
-            change,
-            outcome,
-            now,
-            at,
-            took: Duration::from_secs(1),
-        };
+        let done = ChangeResult { change, outcome, now, at, took: Duration::from_secs(1) };
         self.learned.record_outcome(&done);
         self.schedule.record_end(&done);
         if done.outcome.moved() {
@@ -164,14 +146,7 @@ impl Agent {
                 done: done.clone(),
                 learned: self.learned.vm_state(vm).and_then(VmLearned::packed),
             });
-            self.verified.insert(
-                vm,
-                Verified {
-                    done,
-                    is_stored: false,
-                    overtaken: false,
-                },
-            );
+            self.verified.insert(vm, Verified { done, is_stored: false, overtaken: false });
         }
         true
     }
@@ -239,10 +214,7 @@ pub(crate) fn view(
 ) -> VmView {
     let known = |cores: f64| {
         let mean = Cores::from_f64(cores);
-        let second = CpuSample {
-            span: Duration::from_secs(1),
-            mean,
-        };
+        let second = CpuSample { span: Duration::from_secs(1), mean };
         let usage = CpuUsage {
             mean,
             samples: vec![second; 5],
@@ -264,11 +236,7 @@ pub(crate) fn view(
         owner: owner.clone(),
         tags: config.tags.clone(),
         member: Membership::default(),
-        power: if guest.is_some() {
-            Power::Running
-        } else {
-            Power::Stopped
-        },
+        power: if guest.is_some() { Power::Running } else { Power::Stopped },
         template: false,
         lock: config.lock.clone(),
         uptime: Reading::unknown(unknown),
@@ -286,9 +254,8 @@ pub(crate) fn view(
         cpu: CpuView {
             most_vcpus: config.max_vcpus(),
             configured: config.plugged_vcpus(),
-            vcpus: guest.map_or(Reading::unknown(unknown), |g| {
-                Reading::known(g.vcpus, now, Source::Qemu)
-            }),
+            vcpus: guest
+                .map_or(Reading::unknown(unknown), |g| Reading::known(g.vcpus, now, Source::Qemu)),
             idle: 0,
             is_booting: false,
             is_known_to_online: true,

@@ -28,9 +28,7 @@ impl World {
     pub(crate) fn blame_hasty_calls(&mut self, node: usize, vm: u32) {
         let (now, name) = (self.now_ms, NODES[node]);
         if !self.fs.is_quorate(node) && now > self.quorum_seen_ms[node] + LAST_CHECK_MS {
-            self.violation(format!(
-                "{name} called qm for VM {vm} long after it had lost quorum"
-            ));
+            self.violation(format!("{name} called qm for VM {vm} long after it had lost quorum"));
         }
         let Some(guest) = self.guests.get(&vm).cloned() else {
             return;
@@ -38,17 +36,13 @@ impl World {
         let text = self.text(node, &config(node, vm));
         if text.is_some_and(|text| text.contains("lock:")) && now > guest.locked_ms + LAST_CHECK_MS
         {
-            self.violation(format!(
-                "{name} called qm for VM {vm} long after it was locked"
-            ));
+            self.violation(format!("{name} called qm for VM {vm} long after it was locked"));
         }
         if guest.on != Some(node)
             && now > guest.since_ms + LAST_CHECK_MS
             && self.fs.is_quorate(node)
         {
-            self.violation(format!(
-                "{name} called qm for VM {vm} long after it had left"
-            ));
+            self.violation(format!("{name} called qm for VM {vm} long after it had left"));
         }
     }
 
@@ -58,28 +52,17 @@ impl World {
         if !self.fs.is_quorate(change.by) {
             self.violation(format!("{name} changed VM {vm} without quorum"));
         }
-        if self
-            .paused_since_ms
-            .is_some_and(|since| now > since + DELIVERED_WITHIN_MS)
-        {
-            self.violation(format!(
-                "{name} changed VM {vm} although the cluster was paused"
-            ));
+        if self.paused_since_ms.is_some_and(|since| now > since + DELIVERED_WITHIN_MS) {
+            self.violation(format!("{name} changed VM {vm} although the cluster was paused"));
         }
         if let Some((state, since)) = self.ha_states.get(&vm).copied()
             && state != "started"
             && now > since + DELIVERED_WITHIN_MS
         {
-            self.violation(format!(
-                "{name} changed VM {vm} although its HA state was {state}"
-            ));
+            self.violation(format!("{name} changed VM {vm} although its HA state was {state}"));
         }
         let Some(before) = before else { return };
-        let cool = if change.to > change.from {
-            COOL_UP
-        } else {
-            COOL_DOWN
-        };
+        let cool = if change.to > change.from { COOL_UP } else { COOL_DOWN };
         let passed = Duration::from_millis(change.at_ms - before.at_ms);
         let restarted = self.agent_since_ms[change.by] >= before.at_ms;
         // If the clock was set in between, an agent has a false time for its own change. Two agents compare no clocks.
@@ -181,10 +164,7 @@ impl Ledger {
             let Some((node, at)) = self.last.get(&vm) else {
                 continue;
             };
-            let stored = facts
-                .changes
-                .get(&CPU)
-                .map(|change| (change.node.as_str(), change.at));
+            let stored = facts.changes.get(&CPU).map(|change| (change.node.as_str(), change.at));
             if stored != Some((NODES[*node], *at)) {
                 world.violation(format!(
                     "the last change of VM {vm}, by {} at {at}, is not in its facts: {stored:?}",

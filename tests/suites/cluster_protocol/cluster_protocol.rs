@@ -7,11 +7,7 @@
 //!
 //! `tests/suites/three_agents` has the same as real processes, on a cluster file system that is really mounted.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use pve_sim::cluster_fs;
 use vm_autoscale_support::seed;

@@ -40,10 +40,7 @@ impl Days {
 
     /// Sets the time since the daily work was last done.
     fn since_last(self, minutes: u64) -> Self {
-        let files = Handle {
-            world: &self.world,
-            node: 0,
-        };
+        let files = Handle { world: &self.world, node: 0 };
         let now = self.world.borrow().clock_ms(0);
         let at = Moment::from_millis(now - (minutes * MINUTE_MS) as i64);
         let mark = serde_json::json!({"at": at, "by": "pve1"}).to_string();
@@ -57,11 +54,7 @@ impl Days {
             self.minutes += 1;
             self.world.borrow_mut().advance(MINUTE_MS);
             if self.minutes.is_multiple_of(PHASE) {
-                let demand = if (self.minutes / PHASE).is_multiple_of(2) {
-                    0.4
-                } else {
-                    4.0
-                };
+                let demand = if (self.minutes / PHASE).is_multiple_of(2) { 0.4 } else { 4.0 };
                 for guest in self.world.borrow_mut().guests.values_mut() {
                     guest.demand = demand;
                 }
@@ -129,17 +122,11 @@ fn if_the_agent_on_duty_dies_another_agent_takes_over_and_no_day_is_reported_twi
     for operations in 1..60 {
         let mut days = almost_a_day();
         days.until(minute - 1);
-        days.world.borrow_mut().fate[node] = Fate {
-            operations_left: Some(operations),
-            dead: false,
-        };
+        days.world.borrow_mut().fate[node] =
+            Fate { operations_left: Some(operations), dead: false };
         // The lock of a dead agent expires after two minutes, and the other agents check every ten minutes.
         days.until(minute + 25);
-        assert!(
-            days.reported.len() <= 1,
-            "after {operations}: {:?}",
-            days.reported
-        );
+        assert!(days.reported.len() <= 1, "after {operations}: {:?}", days.reported);
         match days.reported.first() {
             Some((_, by, _)) if *by == node => {}
             Some(_) => taken_over += 1,
@@ -148,8 +135,5 @@ fn if_the_agent_on_duty_dies_another_agent_takes_over_and_no_day_is_reported_twi
     }
     assert!(taken_over > 5, "taken over {taken_over} times");
     // Between marking the day as done and reporting it, the agent only reads.
-    assert!(
-        lost < taken_over * 2,
-        "lost {lost}, taken over {taken_over}"
-    );
+    assert!(lost < taken_over * 2, "lost {lost}, taken over {taken_over}");
 }

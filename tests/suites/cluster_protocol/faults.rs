@@ -4,9 +4,8 @@ use crate::cluster_fs::Change;
 use crate::schedule::Fault;
 use crate::world::{Move, NODES, World, config};
 
-pub(crate) const HA_STATES: [&str; 7] = [
-    "started", "error", "fence", "recovery", "migrate", "relocate", "freeze",
-];
+pub(crate) const HA_STATES: [&str; 7] =
+    ["started", "error", "fence", "recovery", "migrate", "relocate", "freeze"];
 
 /// Faults of the agents' own processes, which are not part of the world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,20 +24,13 @@ impl World {
             Fault::NodeReturns { node } => self.return_node(node.into()),
             Fault::Partition { node, abruptly } => self.partition(node.into(), abruptly),
             Fault::Heal { node } => self.heal(node.into()),
-            Fault::AgentDies {
-                node,
-                after,
-                loses_disk,
-            } => {
+            Fault::AgentDies { node, after, loses_disk } => {
                 self.fate[usize::from(node)].operations_left = Some(after.into());
                 return loses_disk.then_some(ForAgents::LosesDisk { node: node.into() });
             }
             Fault::AgentStalls { node, seconds } => {
                 let until_ms = now + u64::from(seconds) * 1000;
-                return Some(ForAgents::Stall {
-                    node: node.into(),
-                    until_ms,
-                });
+                return Some(ForAgents::Stall { node: node.into(), until_ms });
             }
             Fault::Freeze { node, seconds } => {
                 self.frozen_until_ms[usize::from(node)] = now + u64::from(seconds) * 1000
@@ -74,9 +66,8 @@ impl World {
         let id = self.pick(vm)?;
         let node = self.guests.get(&id)?.on?;
         let usable = self.fs.is_quorate(node) && !self.is_frozen(node);
-        let text = self
-            .text(node, &config(node, id))
-            .filter(|text| usable && !text.contains("lock:"))?;
+        let text =
+            self.text(node, &config(node, id)).filter(|text| usable && !text.contains("lock:"))?;
         Some((id, node, text))
     }
 
@@ -94,11 +85,7 @@ impl World {
             let (now, takes) = (self.now_ms, 2_000 + self.dice.below(20_000));
             if let Some(guest) = self.guests.get_mut(&id) {
                 guest.locked_ms = now;
-                guest.moving = Some(Move::Copying {
-                    to,
-                    until_ms: now + takes,
-                    fails,
-                });
+                guest.moving = Some(Move::Copying { to, until_ms: now + takes, fails });
             }
         }
     }
@@ -116,11 +103,7 @@ impl World {
         self.fate[node].dead = true;
         let now = self.now_ms;
         let to: Vec<usize> = (0..NODES.len()).filter(|other| *other != node).collect();
-        for guest in self
-            .guests
-            .values_mut()
-            .filter(|guest| guest.on == Some(node))
-        {
+        for guest in self.guests.values_mut().filter(|guest| guest.on == Some(node)) {
             // The node is fenced after one minute, and its lock expires after two (pve-ha-manager: watchdog-mux.c,
             // Env/PVE2.pm).
             let until_ms = now + 60_000 + self.dice.below(120_000);
@@ -189,18 +172,12 @@ impl World {
         let Some((id, node, text)) = self.workable(vm) else {
             return;
         };
-        let free = self
-            .guests
-            .get(&id)
-            .is_some_and(|guest| guest.moving.is_none());
+        let free = self.guests.get(&id).is_some_and(|guest| guest.moving.is_none());
         if free && self.put(node, &config(node, id), &format!("{text}lock: backup\n")) {
             let now = self.now_ms;
             if let Some(guest) = self.guests.get_mut(&id) {
                 guest.locked_ms = now;
-                guest.moving = Some(Move::Arrived {
-                    at: node,
-                    until_ms: now + ms,
-                });
+                guest.moving = Some(Move::Arrived { at: node, until_ms: now + ms });
             }
         }
     }
@@ -215,11 +192,7 @@ impl World {
             .filter(|line| !line.starts_with("name:"))
             .map(|line| format!("{line}\n"))
             .collect();
-        self.put(
-            node,
-            &config(node, id),
-            &format!("{kept}name: edited{number}\n"),
-        );
+        self.put(node, &config(node, id), &format!("{kept}name: edited{number}\n"));
     }
 
     fn any_quorate(&self) -> Option<usize> {
@@ -230,12 +203,7 @@ impl World {
         let Some(node) = self.any_quorate() else {
             return;
         };
-        let _ = self.send(
-            node,
-            Change::MakeDir {
-                path: "vm-autoscale".into(),
-            },
-        );
+        let _ = self.send(node, Change::MakeDir { path: "vm-autoscale".into() });
         let text =
             r#"{"by":"root@pam","since":"2027-01-15T08:00:00Z","reason":"test","cluster":true}"#;
         if self.put(node, "vm-autoscale/pause", text) {
@@ -247,15 +215,7 @@ impl World {
         let Some(node) = self.any_quorate() else {
             return;
         };
-        if self
-            .send(
-                node,
-                Change::Unlink {
-                    path: "vm-autoscale/pause".into(),
-                },
-            )
-            .is_ok()
-        {
+        if self.send(node, Change::Unlink { path: "vm-autoscale/pause".into() }).is_ok() {
             self.paused_since_ms = None;
         }
     }
@@ -264,18 +224,11 @@ impl World {
         let (Some(id), Some(node)) = (self.pick(vm), self.any_quorate()) else {
             return;
         };
-        self.ha_states
-            .insert(id, (HA_STATES[state % HA_STATES.len()], self.now_ms));
-        let resources: String = self
-            .ha_states
-            .keys()
-            .map(|id| format!("vm: {id}\n\tstate started\n\n"))
-            .collect();
-        let states: Vec<String> = self
-            .ha_states
-            .iter()
-            .map(|(id, (state, _))| service_status(*id, state))
-            .collect();
+        self.ha_states.insert(id, (HA_STATES[state % HA_STATES.len()], self.now_ms));
+        let resources: String =
+            self.ha_states.keys().map(|id| format!("vm: {id}\n\tstate started\n\n")).collect();
+        let states: Vec<String> =
+            self.ha_states.iter().map(|(id, (state, _))| service_status(*id, state)).collect();
         self.put(node, "ha/resources.cfg", &resources);
         self.put(
             node,
@@ -288,20 +241,10 @@ impl World {
         let Some((id, node, _)) = self.workable(vm) else {
             return;
         };
-        let free = self
-            .guests
-            .get(&id)
-            .is_some_and(|guest| guest.moving.is_none());
+        let free = self.guests.get(&id).is_some_and(|guest| guest.moving.is_none());
         if free
             && self.guests.len() > 2
-            && self
-                .send(
-                    node,
-                    Change::Unlink {
-                        path: config(node, id),
-                    },
-                )
-                .is_ok()
+            && self.send(node, Change::Unlink { path: config(node, id) }).is_ok()
         {
             self.guests.remove(&id);
             self.destroyed += 1;

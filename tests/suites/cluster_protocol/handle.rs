@@ -91,10 +91,7 @@ impl SharedFiles for Handle<'_> {
     fn read(&self, path: &str) -> Result<Option<String>, FilesError> {
         self.step()?;
         let world = self.world.borrow();
-        Ok(world
-            .fs
-            .made_up(self.node, path)
-            .or_else(|| world.text(self.node, path)))
+        Ok(world.fs.made_up(self.node, path).or_else(|| world.text(self.node, path)))
     }
 
     fn read_settled(&self, path: &str) -> Result<Option<String>, FilesError> {
@@ -115,9 +112,7 @@ impl SharedFiles for Handle<'_> {
         self.with_parents(path)?;
         let number = self.world.borrow_mut().dice.below(1_000_000);
         let temporary = format!("{path}.tmp.{number}");
-        self.change(Change::Create {
-            path: temporary.clone(),
-        })?;
+        self.change(Change::Create { path: temporary.clone() })?;
         self.change(Change::Write {
             path: temporary.clone(),
             offset: 0,
@@ -128,59 +123,32 @@ impl SharedFiles for Handle<'_> {
         if is_open && self.world.borrow().fs.entry(self.node, path).is_some() {
             let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
             let hidden = format!("{directory}/.fuse_hidden{number:08x}");
-            self.change(Change::Rename {
-                from: path.to_owned(),
-                to: hidden.clone(),
-            })?;
-            self.change(Change::Rename {
-                from: temporary,
-                to: path.to_owned(),
-            })?;
+            self.change(Change::Rename { from: path.to_owned(), to: hidden.clone() })?;
+            self.change(Change::Rename { from: temporary, to: path.to_owned() })?;
             self.change(Change::Unlink { path: hidden })?;
         } else {
-            self.change(Change::Rename {
-                from: temporary,
-                to: path.to_owned(),
-            })?;
+            self.change(Change::Rename { from: temporary, to: path.to_owned() })?;
         }
         self.count(path);
         Ok(())
     }
 
     fn remove(&self, path: &str) -> Result<bool, FilesError> {
-        let removed = unless(
-            self.change(Change::Unlink {
-                path: path.to_owned(),
-            }),
-            Errno::NoEnt,
-        )?;
+        let removed = unless(self.change(Change::Unlink { path: path.to_owned() }), Errno::NoEnt)?;
         self.count(path);
         Ok(removed)
     }
 
     fn make_dir(&self, path: &str) -> Result<bool, FilesError> {
-        unless(
-            self.change(Change::MakeDir {
-                path: path.to_owned(),
-            }),
-            Errno::Exist,
-        )
+        unless(self.change(Change::MakeDir { path: path.to_owned() }), Errno::Exist)
     }
 
     fn remove_dir(&self, path: &str) -> Result<bool, FilesError> {
-        unless(
-            self.change(Change::RemoveDir {
-                path: path.to_owned(),
-            }),
-            Errno::NoEnt,
-        )
+        unless(self.change(Change::RemoveDir { path: path.to_owned() }), Errno::NoEnt)
     }
 
     fn ask_to_expire(&self, path: &str) {
-        let _ = self.change(Change::SetTime {
-            path: path.to_owned(),
-            mtime_s: 0,
-        });
+        let _ = self.change(Change::SetTime { path: path.to_owned(), mtime_s: 0 });
     }
 
     fn quorate(&self) -> Result<bool, FilesError> {

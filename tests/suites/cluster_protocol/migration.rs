@@ -5,18 +5,13 @@ use crate::world::{Move, NODES, World, config, vcpus_of};
 
 impl World {
     pub(crate) fn continue_migrations(&mut self) {
-        let due: Vec<(u32, Move)> = self
-            .guests
-            .iter()
-            .filter_map(|(vm, guest)| Some((*vm, guest.moving?)))
-            .collect();
+        let due: Vec<(u32, Move)> =
+            self.guests.iter().filter_map(|(vm, guest)| Some((*vm, guest.moving?))).collect();
         for (vm, step) in due {
             let next = match step {
-                Move::Copying {
-                    to,
-                    until_ms,
-                    fails,
-                } if self.now_ms >= until_ms => self.hand_over(vm, to, fails),
+                Move::Copying { to, until_ms, fails } if self.now_ms >= until_ms => {
+                    self.hand_over(vm, to, fails)
+                }
                 Move::Arrived { at, until_ms } if self.now_ms >= until_ms => {
                     match self.fs.agreed().get(&config(at, vm)) {
                         Some(_) => self.unlock(vm, at, step),
@@ -43,39 +38,22 @@ impl World {
         }
         if self.is_frozen(from) {
             let until_ms = self.frozen_until_ms[from];
-            return Some(Move::Copying {
-                to,
-                until_ms,
-                fails,
-            });
+            return Some(Move::Copying { to, until_ms, fails });
         }
         let reaches = self.fs.are_connected(from, to) && self.fs.is_up(to);
         let moved = !fails && reaches && {
-            let rename = Change::Rename {
-                from: config(from, vm),
-                to: config(to, vm),
-            };
+            let rename = Change::Rename { from: config(from, vm), to: config(to, vm) };
             self.send(from, rename).is_ok()
         };
         let now = self.now_ms;
         if !moved {
-            return self.unlock(
-                vm,
-                from,
-                Move::Arrived {
-                    at: from,
-                    until_ms: now,
-                },
-            );
+            return self.unlock(vm, from, Move::Arrived { at: from, until_ms: now });
         }
         if let Some(guest) = self.guests.get_mut(&vm) {
             (guest.on, guest.since_ms) = (Some(to), now);
         }
         self.completed_moves += 1;
-        Some(Move::Arrived {
-            at: to,
-            until_ms: now + 500 + self.dice.below(3_000),
-        })
+        Some(Move::Arrived { at: to, until_ms: now + 500 + self.dice.below(3_000) })
     }
 
     fn unlock(&mut self, vm: u32, node: usize, again: Move) -> Option<Move> {
@@ -88,11 +66,7 @@ impl World {
             .filter(|line| !line.starts_with("lock:"))
             .map(|line| format!("{line}\n"))
             .collect();
-        if self.put(node, &path, &open) {
-            None
-        } else {
-            Some(again)
-        }
+        if self.put(node, &path, &open) { None } else { Some(again) }
     }
 
     /// HA takes the VM of a dead node: another one renames its configuration, without a leftover lock, and starts it.
@@ -102,10 +76,7 @@ impl World {
         if !self.fs.is_quorate(to) {
             return Some(again);
         }
-        let rename = Change::Rename {
-            from: config(from, vm),
-            to: config(to, vm),
-        };
+        let rename = Change::Rename { from: config(from, vm), to: config(to, vm) };
         // The configuration is already there if the death of the node undid the rename of a migration.
         if from != to && self.send(to, rename).is_err() {
             return Some(again);
@@ -117,13 +88,6 @@ impl World {
             guest.vcpus = vcpus_of(&text);
         }
         self.completed_moves += 1;
-        self.unlock(
-            vm,
-            to,
-            Move::Arrived {
-                at: to,
-                until_ms: now,
-            },
-        )
+        self.unlock(vm, to, Move::Arrived { at: to, until_ms: now })
     }
 }

@@ -19,15 +19,8 @@ fn events(simulation: &Simulation, vms: u32, day: usize, time: usize) -> Vec<Fau
     let (to, tenths) = (any() % 3, 2 + any() % 70);
     let mut events = vec![
         Fault::Load { vm: any(), tenths },
-        Fault::Migrate {
-            vm: any(),
-            to,
-            fails: false,
-        },
-        Fault::Backup {
-            vm: any(),
-            seconds: 50,
-        },
+        Fault::Migrate { vm: any(), to, fails: false },
+        Fault::Backup { vm: any(), seconds: 50 },
         Fault::Edit { vm: any() },
         Fault::Load { vm: any(), tenths },
     ];
@@ -35,15 +28,9 @@ fn events(simulation: &Simulation, vms: u32, day: usize, time: usize) -> Vec<Fau
     // a leak.
     let turn = (day * TIMES + time) as u32;
     let in_turn = (0..vms).filter(|vm| vm % (14 * TIMES as u32) == turn);
-    events.extend(in_turn.map(|vm| Fault::Load {
-        vm: vm as u8,
-        tenths: 70,
-    }));
+    events.extend(in_turn.map(|vm| Fault::Load { vm: vm as u8, tenths: 70 }));
     match time {
-        1 => events.push(Fault::NodeDies {
-            node,
-            abruptly: false,
-        }),
+        1 => events.push(Fault::NodeDies { node, abruptly: false }),
         2 => events.push(Fault::NodeReturns { node }),
         3 => events.extend([Fault::Destroy { vm: any() }, Fault::Create { node }]),
         _ => {}

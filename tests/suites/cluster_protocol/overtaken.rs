@@ -70,9 +70,7 @@ impl Pair {
             notes: note.into_iter().collect(),
             report: crate::agent::hourly_report(self.now(node)),
         };
-        self.members[node]
-            .round(&Handle { world, node }, round)
-            .unwrap()
+        self.members[node].round(&Handle { world, node }, round).unwrap()
     }
 
     /// A change by the agent of `node` that was seen to take effect, not written down yet.
@@ -96,10 +94,7 @@ impl Pair {
             at: now,
             took: Duration::from_secs(1),
         };
-        AppliedChange {
-            done,
-            learned: None,
-        }
+        AppliedChange { done, learned: None }
     }
 
     /// The agent of the first node stores its intent and sets the vCPUs.
@@ -116,10 +111,7 @@ impl Pair {
 
     fn migrate(&mut self, to: usize) {
         let from = std::mem::replace(&mut self.home, to);
-        let rename = cluster_fs::Change::Rename {
-            from: config(from, VM),
-            to: config(to, VM),
-        };
+        let rename = cluster_fs::Change::Rename { from: config(from, VM), to: config(to, VM) };
         let mut world = self.world.borrow_mut();
         world.send(from, rename).unwrap();
         world.advance(5_000);

@@ -48,10 +48,7 @@ struct Figures {
 pub(crate) fn settings() -> Settings {
     let mut settings = Settings::default();
     for profile in settings.profiles.values_mut() {
-        profile.cooldown = Cooldown {
-            up: COOL_UP,
-            down: COOL_DOWN,
-        };
+        profile.cooldown = Cooldown { up: COOL_UP, down: COOL_DOWN };
         profile.shrink = vm_autoscale_model::Shrink::Always;
         profile.cpu.method = CpuMethod::Vcpus;
         profile.memory.method = MemoryMethod::Off;
@@ -131,12 +128,7 @@ impl Simulation {
         world.agent_since_ms[node] = world.now_ms;
         self.starts += 1;
         let now = Moment::from_millis(world.clock_ms(node));
-        self.agents[node] = Some(Agent::start(
-            node,
-            self.disks[node].clone(),
-            settings(),
-            now,
-        ));
+        self.agents[node] = Some(Agent::start(node, self.disks[node].clone(), settings(), now));
         true
     }
 
@@ -193,26 +185,15 @@ fn run(steps: &[DelayedFault], seed: u64) -> Result<Figures, String> {
     simulation.run_for(200, TICK_MS);
     simulation.world.borrow_mut().all_well();
     simulation.run_for(300, TICK_MS);
-    simulation
-        .ledger
-        .check_converged(&mut simulation.world.borrow_mut());
+    simulation.ledger.check_converged(&mut simulation.world.borrow_mut());
     simulation.run_for(26 * 3600, 600_000);
-    simulation
-        .ledger
-        .check_tidy(&mut simulation.world.borrow_mut());
+    simulation.ledger.check_tidy(&mut simulation.world.borrow_mut());
     let figures = simulation.figures(steps.len());
     let mut world = simulation.world.borrow_mut();
     if figures.writes > figures.allowed {
-        world.violation(format!(
-            "{} writes where {} are allowed",
-            figures.writes, figures.allowed
-        ));
+        world.violation(format!("{} writes where {} are allowed", figures.writes, figures.allowed));
     }
-    if world.violations.is_empty() {
-        Ok(figures)
-    } else {
-        Err(world.violations.join("\n"))
-    }
+    if world.violations.is_empty() { Ok(figures) } else { Err(world.violations.join("\n")) }
 }
 
 /// How many runs, and how many faults in each: 1,000 in all, unless PVE_FAULTS asks for more.
@@ -221,15 +202,10 @@ const FAULTS_A_RUN: usize = 50;
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {
-    let faults: u32 = std::env::var("PVE_FAULTS")
-        .ok()
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(1_000);
+    let faults: u32 =
+        std::env::var("PVE_FAULTS").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000);
     let seed = seed();
-    let shrink: u32 = std::env::var("PVE_SHRINK")
-        .ok()
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(50);
+    let shrink: u32 = std::env::var("PVE_SHRINK").ok().and_then(|n| n.parse().ok()).unwrap_or(50);
     let cases = faults.div_ceil(FAULTS_A_RUN as u32);
     let config = Config {
         cases,
@@ -279,10 +255,7 @@ fn the_rules_hold_if_a_node_is_cut_off_before_the_others_receive_an_admins_write
         Fault::Ha { vm: 1, state: 1 },
         Fault::Backup { vm, seconds: 5 },
     ];
-    let cuts = [
-        Fault::Partition { node, abruptly },
-        Fault::NodeDies { node, abruptly },
-    ];
+    let cuts = [Fault::Partition { node, abruptly }, Fault::NodeDies { node, abruptly }];
     let mut broken = Vec::new();
     for (write, cut) in writes.into_iter().flat_map(|w| cuts.map(|cut| (w, cut))) {
         // The first VM grows before the write, so it has shared data. The others want to grow after the cut.

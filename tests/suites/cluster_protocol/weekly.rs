@@ -45,10 +45,7 @@ impl Weeks {
     }
 
     fn set_dead(&self, node: usize, dead: bool) {
-        self.world.borrow_mut().fate[node] = Fate {
-            operations_left: None,
-            dead,
-        };
+        self.world.borrow_mut().fate[node] = Fate { operations_left: None, dead };
     }
 
     /// What the daemon of `node` does.
@@ -154,10 +151,7 @@ fn a_node_without_quorum_sends_nothing_then_or_later() {
     weeks.pass(DAY, HOUR);
     assert_eq!(weeks.senders(), [1]);
     let missing = &weeks.sent[0].1.missing;
-    assert_eq!(
-        (missing[0].node.as_str(), missing[0].why),
-        ("pve1", NoFigures::Offline)
-    );
+    assert_eq!((missing[0].node.as_str(), missing[0].why), ("pve1", NoFigures::Offline));
 }
 
 #[test]

@@ -37,11 +37,7 @@ impl Dice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Move {
     /// Locked on the source; memory is copied until the time given, then it succeeds or fails.
-    Copying {
-        to: usize,
-        until_ms: u64,
-        fails: bool,
-    },
+    Copying { to: usize, until_ms: u64, fails: bool },
     /// The configuration is on the target and still locked.
     Arrived { at: usize, until_ms: u64 },
     /// Its node is dead; HA moves it at the time given.
@@ -181,26 +177,16 @@ impl World {
         change: Change,
     ) -> Result<(), crate::cluster_fs::Errno> {
         let stamp = self.clock_ms(node) / 1000;
-        self.fs
-            .change(node, change, u64::try_from(stamp).unwrap_or(0))
+        self.fs.change(node, change, u64::try_from(stamp).unwrap_or(0))
     }
 
     /// Replaces a file as PVE does: temporary file and rename.
     pub(crate) fn put(&mut self, node: usize, path: &str, text: &str) -> bool {
         let temporary = format!("{path}.tmp.{}", self.dice.below(1_000_000));
         let steps = [
-            Change::Create {
-                path: temporary.clone(),
-            },
-            Change::Write {
-                path: temporary.clone(),
-                offset: 0,
-                data: text.as_bytes().to_vec(),
-            },
-            Change::Rename {
-                from: temporary.clone(),
-                to: path.to_owned(),
-            },
+            Change::Create { path: temporary.clone() },
+            Change::Write { path: temporary.clone(), offset: 0, data: text.as_bytes().to_vec() },
+            Change::Rename { from: temporary.clone(), to: path.to_owned() },
         ];
         let done = steps.into_iter().all(|step| self.send(node, step).is_ok());
         if !done {
@@ -216,14 +202,8 @@ impl World {
 
     /// The QEMU of a VM, where it runs on `node`.
     pub(crate) fn running(&self, node: usize, vm: u32) -> Option<Running> {
-        let guest = self
-            .guests
-            .get(&vm)
-            .filter(|guest| guest.on == Some(node))?;
-        Some(Running {
-            vcpus: guest.vcpus,
-            uses: guest.demand.min(f64::from(guest.vcpus)),
-        })
+        let guest = self.guests.get(&vm).filter(|guest| guest.on == Some(node))?;
+        Some(Running { vcpus: guest.vcpus, uses: guest.demand.min(f64::from(guest.vcpus)) })
     }
 
     /// The time on the wall clock of `node`.
@@ -294,27 +274,16 @@ impl World {
             return self.refuse("locked");
         }
         let lines = text.lines().filter(|line| !line.starts_with("vcpus:"));
-        let new: String = lines
-            .map(|line| format!("{line}\n"))
-            .chain([format!("vcpus: {vcpus}\n")])
-            .collect();
+        let new: String =
+            lines.map(|line| format!("{line}\n")).chain([format!("vcpus: {vcpus}\n")]).collect();
         if self.is_frozen(node) || !self.put(node, &path, &new) {
             return self.refuse("cannot be written");
         }
         let now = self.now_ms;
-        let Some(guest) = self
-            .guests
-            .get_mut(&vm)
-            .filter(|guest| guest.on == Some(node))
-        else {
+        let Some(guest) = self.guests.get_mut(&vm).filter(|guest| guest.on == Some(node)) else {
             return self.refuse("not running here");
         };
-        let change = Changed {
-            at_ms: now,
-            by: node,
-            from: guest.vcpus,
-            to: vcpus,
-        };
+        let change = Changed { at_ms: now, by: node, from: guest.vcpus, to: vcpus };
         guest.vcpus = vcpus;
         let before = guest.last_change.replace(change);
         self.changes += 1;
@@ -336,8 +305,5 @@ pub(crate) fn config(node: usize, vm: u32) -> String {
 }
 
 pub(crate) fn vcpus_of(config: &str) -> u32 {
-    config
-        .lines()
-        .find_map(|line| line.strip_prefix("vcpus: ")?.parse().ok())
-        .unwrap_or(CORES)
+    config.lines().find_map(|line| line.strip_prefix("vcpus: ")?.parse().ok()).unwrap_or(CORES)
 }

@@ -29,13 +29,7 @@ fn documented() -> Vec<(i64, f64)> {
 #[test]
 fn the_example_on_the_page_of_the_policies_matches_the_decisions_of_the_agent() {
     let at = |hour: i64, minute: i64| (hour * 60 + minute) * 60_000;
-    let needs = [
-        (0, 0.3),
-        (at(9, 0), 5.5),
-        (at(9, 1), 0.3),
-        (at(11, 0), 5.5),
-        (at(11, 1), 0.3),
-    ];
+    let needs = [(0, 0.3), (at(9, 0), 5.5), (at(9, 1), 0.3), (at(11, 0), 5.5), (at(11, 1), 0.3)];
     let demand = Demand::new(&needs, Duration::from_secs(60)).unwrap();
     let mut own = VmSettings::default();
     (own.cpu.method, own.cpu.max) = (CpuMethod::Vcpus, Some(Cores::whole(8)));
@@ -49,8 +43,7 @@ fn the_example_on_the_page_of_the_policies_matches_the_decisions_of_the_agent() 
     let until_live = replay.until_live().as_secs() as i64;
     let allocations = replay.size_history(&demand);
     let decided = allocations[1..].iter();
-    let decided: Vec<(i64, f64)> = decided
-        .map(|(live, cores)| (live / 1000 - until_live, *cores))
-        .collect();
+    let decided: Vec<(i64, f64)> =
+        decided.map(|(live, cores)| (live / 1000 - until_live, *cores)).collect();
     assert_eq!(documented(), decided);
 }

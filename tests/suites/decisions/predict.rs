@@ -107,10 +107,7 @@ fn most(resource: Resource) -> f64 {
 fn both(name: &str, resource: Resource, seed: u64, level: Level<'_>) -> (Bill, Bill) {
     let unit = most(resource);
     let demand = weeks(seed, &mut |chance, second| level(chance, second) * unit);
-    let (with, without) = (
-        bill(resource, &demand, true),
-        bill(resource, &demand, false),
-    );
+    let (with, without) = (bill(resource, &demand, true), bill(resource, &demand, false));
     let shares = |bill: &Bill| {
         format!(
             "cost {:.2}, unmet {:.4} h, {} changes",
@@ -119,11 +116,7 @@ fn both(name: &str, resource: Resource, seed: u64, level: Level<'_>) -> (Bill, B
             bill.changes
         )
     };
-    println!(
-        "{name}, {resource}: with {}; without {}",
-        shares(&with),
-        shares(&without)
-    );
+    println!("{name}, {resource}: with {}; without {}", shares(&with), shares(&without));
     (with, without)
 }
 
@@ -146,11 +139,7 @@ fn restless() -> impl FnMut(&mut Chance, i64) -> f64 {
     move |chance, second| {
         if second >= until {
             until = second + 600 + (chance.share() * 3.0 * HOUR as f64) as i64;
-            level = if level > 0.2 {
-                0.1
-            } else {
-                0.3 + chance.share() * 0.6
-            };
+            level = if level > 0.2 { 0.1 } else { 0.3 + chance.share() * 0.6 };
         }
         level
     }

@@ -62,10 +62,7 @@ fn size_and_shortage(resource: Resource, demand: &Demand, middle: i64) -> (f64, 
     // The records of a node have one value a minute.
     let mut minutes: BTreeMap<i64, Vec<f64>> = BTreeMap::new();
     for piece in first {
-        minutes
-            .entry(piece.start / 60_000)
-            .or_default()
-            .push(piece.value);
+        minutes.entry(piece.start / 60_000).or_default().push(piece.value);
     }
     let mean = |values: &Vec<f64>| values.iter().sum::<f64>() / values.len() as f64;
     let peak = minutes.values().map(mean).fold(0.0, f64::max);
@@ -75,9 +72,7 @@ fn size_and_shortage(resource: Resource, demand: &Demand, middle: i64) -> (f64, 
 
 /// The part of the time after `middle` in which `demand` is above `size`.
 fn shortage(demand: &Demand, middle: i64, size: f64) -> f64 {
-    let short = demand
-        .pieces()
-        .filter(|piece| piece.end > middle && piece.value > size);
+    let short = demand.pieces().filter(|piece| piece.end > middle && piece.value > size);
     let short: i64 = short.map(|piece| piece.end - piece.start).sum();
     short as f64 / (demand.end() - middle) as f64
 }
@@ -122,11 +117,7 @@ fn a_week_of_data_gives_more_good_sizes_than_a_day() {
     };
     println!("days        good CPU sizes     good memory sizes    memory never short");
     for days in [1, 2, 3, 5, 7] {
-        let columns = [
-            (Resource::Cpu, SHORT),
-            (Resource::Memory, SHORT),
-            (Resource::Memory, 0.0),
-        ];
+        let columns = [(Resource::Cpu, SHORT), (Resource::Memory, SHORT), (Resource::Memory, 0.0)];
         let cells = columns.map(|(resource, allowed)| {
             let (good, all) = good(resource, days, allowed);
             let cell = format!("{good} of {all}, {:.0} %", 100.0 * good as f64 / all as f64);

@@ -1,10 +1,6 @@
 //! Every item that the written pages name exists, and the pages name every item that exists.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -63,11 +59,8 @@ fn is_word(word: &str, joint: char) -> bool {
 /// The arguments of a code sample that begins with `vm-autoscale`, up to the end of the command.
 fn call(code: &str) -> Option<Vec<&str>> {
     let mut words = code.trim_start_matches("# ").split_whitespace();
-    (words.next() == Some("vm-autoscale")).then(|| {
-        words
-            .take_while(|word| !["#", "|", "&&", ";"].contains(word))
-            .collect()
-    })
+    (words.next() == Some("vm-autoscale"))
+        .then(|| words.take_while(|word| !["#", "|", "&&", ";"].contains(word)).collect())
 }
 
 #[test]
@@ -84,24 +77,16 @@ fn every_command_and_option_on_a_page_exists() {
         let sub = sub.unwrap_or_else(|| panic!("{page}: no command `{name}` ({code})"));
         for option in words.iter().filter_map(|word| word.strip_prefix("--")) {
             let known = |c: &clap::Command| c.get_arguments().any(|a| a.get_long() == Some(option));
-            assert!(
-                known(sub) || known(&command),
-                "{page}: `{name}` has no --{option}"
-            );
+            assert!(known(sub) || known(&command), "{page}: `{name}` has no --{option}");
         }
     }
-    assert!(
-        calls >= 5,
-        "found only {calls} calls: the test reads nothing"
-    );
+    assert!(calls >= 5, "found only {calls} calls: the test reads nothing");
 }
 
 #[test]
 fn every_command_is_on_a_page() {
-    let named: BTreeSet<String> = all_code()
-        .iter()
-        .filter_map(|(_, code)| Some(call(code)?.first()?.to_string()))
-        .collect();
+    let named: BTreeSet<String> =
+        all_code().iter().filter_map(|(_, code)| Some(call(code)?.first()?.to_string())).collect();
     let command = cli::command();
     for command in command.get_subcommands().filter(|c| !c.is_hide_set()) {
         let name = command.get_name();
@@ -120,15 +105,9 @@ fn every_configuration_key_on_a_page_exists() {
             continue;
         }
         checked += 1;
-        assert!(
-            keys.contains_key(&code),
-            "{page}: the configuration has no `{code}`"
-        );
+        assert!(keys.contains_key(&code), "{page}: the configuration has no `{code}`");
     }
-    assert!(
-        checked >= 3,
-        "found only {checked} keys: the test reads nothing"
-    );
+    assert!(checked >= 3, "found only {checked} keys: the test reads nothing");
 }
 
 #[test]
@@ -233,11 +212,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
         .find(|python| python.exists())
         .expect("python3 is installed");
     // As text, because the agent refuses a file of a checkout that others can change, such as one in /tmp.
-    let argv = [
-        python.display().to_string(),
-        "-c".to_owned(),
-        policy_program(),
-    ];
+    let argv = [python.display().to_string(), "-c".to_owned(), policy_program()];
     let mut dialog = Dialog::start(&argv.into(), |line| eprintln!("{line}")).unwrap();
     let mut wants = |used, short| {
         let answer = dialog.query_program(&question(used, short));
@@ -246,11 +221,7 @@ fn the_example_of_a_policy_program_answers_what_the_agent_asks() {
     assert_eq!(wants(1.5, false), 2.0, "a third more than 1.5");
     assert_eq!(wants(0.3, false), 2.0, "the peak counts");
     assert_eq!(wants(1.6, false), 2.0, "a small difference is no change");
-    assert_eq!(
-        wants(2.0, true),
-        4.0,
-        "twice as much for a VM that is throttled"
-    );
+    assert_eq!(wants(2.0, true), 4.0, "twice as much for a VM that is throttled");
 }
 
 #[test]
@@ -258,9 +229,7 @@ fn the_readme_has_the_versions_of_the_project() {
     let readme = include_str!("../../../README.md");
     let follows = |phrase: &str| {
         let words = readme.split(phrase).skip(1);
-        words
-            .map(|rest| rest.split([' ', '_']).next().unwrap().to_owned())
-            .collect::<Vec<_>>()
+        words.map(|rest| rest.split([' ', '_']).next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(follows("Rust "), [env!("CARGO_PKG_RUST_VERSION")]);
     let changelog = include_str!("../../../debian/changelog");

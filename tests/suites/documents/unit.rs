@@ -21,14 +21,7 @@ fn the_memory_limit_suffices_for_the_agent_and_eight_commands() {
 fn capabilities_that_qm_does_not_need_are_dropped() {
     let lists = values("CapabilityBoundingSet").map(|list| list.strip_prefix('~').unwrap());
     let dropped: Vec<&str> = lists.flat_map(str::split_whitespace).collect();
-    for name in [
-        "NET_RAW",
-        "AUDIT_WRITE",
-        "SYS_CHROOT",
-        "MKNOD",
-        "IPC_OWNER",
-        "SETPCAP",
-    ] {
+    for name in ["NET_RAW", "AUDIT_WRITE", "SYS_CHROOT", "MKNOD", "IPC_OWNER", "SETPCAP"] {
         assert!(dropped.contains(&format!("CAP_{name}").as_str()), "{name}");
     }
 }

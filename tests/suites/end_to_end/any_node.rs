@@ -28,12 +28,7 @@ fn cluster() -> [Node; 2] {
         node
     };
     let one = node("pve1", vec![guest(101)], "pve2", &[201, 202]);
-    let two = node(
-        "pve2",
-        vec![guest(201), guest(202).stopped()],
-        "pve1",
-        &[101],
-    );
+    let two = node("pve2", vec![guest(201), guest(202).stopped()], "pve1", &[101]);
     fs::create_dir_all(one.path(SHARED)).unwrap();
     symlink(one.path(SHARED), two.path(SHARED)).unwrap();
     connect(&one, &two, "", "");
@@ -86,22 +81,15 @@ fn commands_reach_the_node_of_each_guest_and_print_one_result() {
     let [one, two] = cluster();
     let _agents = [agent(&one), agent(&two)];
     let managed = data(&one, "manage 201 --memory ..150%").succeeded();
-    assert_eq!(
-        (&managed.json()["vmid"], &*managed.stderr),
-        (&json!(201), "")
-    );
+    assert_eq!((&managed.json()["vmid"], &*managed.stderr), (&json!(201), ""));
     assert!(two.conf(201).contains("autoscale") && !one.conf(101).contains("autoscale"));
 
     let note = "it's \"$(id)\"; *  & more";
-    one.agent(["hint", "201", "--cpu", "3", "--reason", note])
-        .succeeded();
+    one.agent(["hint", "201", "--cpu", "3", "--reason", note]).succeeded();
     assert_eq!(data(&two, "hint 201").json()["hints"][0]["reason"], note);
     eventually("the hint acts", || two.conf(201).contains("vcpus: 3"));
     let explained = run(&one, "explain 201").stdout;
-    assert!(
-        explained.starts_with("VM 201 (vm201) on pve2"),
-        "{explained}"
-    );
+    assert!(explained.starts_with("VM 201 (vm201) on pve2"), "{explained}");
     assert_eq!(ids(&data(&one, "doctor 201").json()["vms"]), [201]);
     let history = one.agent(["history", "201", "--from", "2020-01-01 03:00"]);
     ends(&history, 0, "pve2  ");
@@ -122,11 +110,7 @@ fn commands_reach_the_node_of_each_guest_and_print_one_result() {
     ends(&run(&one, "make-room 202"), 0, "free on pve2 for guest 202");
     let mut hookscript = one.agent_process(["make-room", "202"]);
     hookscript.env("PVE_MIGRATED_FROM", "pve2");
-    ends(
-        &Run::execute(hookscript, "make-room"),
-        0,
-        "are free for guest 202",
-    );
+    ends(&Run::execute(hookscript, "make-room"), 0, "are free for guest 202");
 
     ends(&run(&one, "release 201"), 0, "VM 201 is no longer managed");
     assert!(two.conf(201).contains("vcpus: 1"));
@@ -139,31 +123,15 @@ fn a_node_that_is_old_silent_or_without_the_guest_is_named() {
 
     connect(&one, &two, REFUSED, "");
     let partial = data(&one, "manage --all --cluster");
-    ends(
-        &partial,
-        1,
-        "Connection refused (exit code 255); nothing was changed there",
-    );
+    ends(&partial, 1, "Connection refused (exit code 255); nothing was changed there");
     assert_eq!(ids(&partial.json()["guests"]), [101]);
     assert_eq!(partial.json()["unanswered"][0]["node"], "pve2");
     ends(&run(&one, "explain 201"), 1, "node pve2 did not answer");
-    ends(
-        &run(&one, "history 201"),
-        3,
-        "No events on the nodes that answered",
-    );
-    ends(
-        &run(&one, "doctor --cluster"),
-        3,
-        "node pve2 did not answer",
-    );
+    ends(&run(&one, "history 201"), 3, "No events on the nodes that answered");
+    ends(&run(&one, "doctor --cluster"), 3, "node pve2 did not answer");
 
     connect(&one, &two, "exit 0", "");
-    ends(
-        &run(&one, "manage 201"),
-        1,
-        ".bashrc; nothing was changed there",
-    );
+    ends(&run(&one, "manage 201"), 1, ".bashrc; nothing was changed there");
 
     connect(&one, &two, "", ">/dev/null; exit 255");
     ends(&run(&one, "manage 201"), 1, "may have taken effect");
@@ -178,15 +146,9 @@ fn a_node_that_is_old_silent_or_without_the_guest_is_named() {
     one.place_on("pve2", guest(300));
     two.place_on("pve1", guest(300));
     for node in [&one, &two] {
-        eventually("it is listed", || {
-            node.read("etc/pve/.vmlist").contains("\"300\"")
-        });
+        eventually("it is listed", || node.read("etc/pve/.vmlist").contains("\"300\""));
     }
-    ends(
-        &run(&one, "manage 300"),
-        1,
-        "pve2: guest 300 has moved to node pve1",
-    );
+    ends(&run(&one, "manage 300"), 1, "pve2: guest 300 has moved to node pve1");
 }
 
 #[test]
@@ -224,11 +186,7 @@ fn a_release_of_the_cluster_reaches_what_each_agent_selects_and_shows_while_it_i
     let manages =
         |vms: Value| data(&one, "status --cluster").json()["nodes"][1]["agent"]["managed"] == vms;
     eventually("pve2 reports its guest", || manages(json!([201])));
-    ends(
-        &run(&one, "release --all"),
-        0,
-        "`vm-autoscale release --all --cluster`",
-    );
+    ends(&run(&one, "release --all"), 0, "`vm-autoscale release --all --cluster`");
 
     assert!(second.stop().success());
     let open = run(&one, "release --all --cluster");
@@ -243,11 +201,7 @@ fn a_release_of_the_cluster_reaches_what_each_agent_selects_and_shows_while_it_i
 
     run(&two, "manage 201").succeeded();
     eventually("pve2 reports its guest", || manages(json!([201])));
-    ends(
-        &run(&one, "release --all --cluster"),
-        0,
-        "1 of them on other nodes",
-    );
+    ends(&run(&one, "release --all --cluster"), 0, "1 of them on other nodes");
     assert!(manages(json!([])));
 }
 
@@ -260,17 +214,12 @@ fn a_release_from_before_the_last_manage_is_dropped_and_a_later_one_follows_the_
     two.set_conf(202, "tags", Some("autoscale"));
     let request = json!({"id": 7, "by": "root@pam", "since": "2020-01-01T00:00:00Z", "format": 1});
     for vm in [201, 202] {
-        one.write(
-            &format!("var/lib/vm-autoscale/releases/{vm}.json"),
-            &request.to_string(),
-        );
+        one.write(&format!("var/lib/vm-autoscale/releases/{vm}.json"), &request.to_string());
     }
     let first = agent(&one);
     first.says("`manage` has opted the guest in since the request");
     first.says("sent to the agent of node pve2");
-    eventually("the other request is carried out", || {
-        !two.conf(202).contains("autoscale")
-    });
+    eventually("the other request is carried out", || !two.conf(202).contains("autoscale"));
 
     // An earlier version hands each request over.
     one.write(&format!("{SHARED}/releases/201.json"), &request.to_string());

@@ -25,21 +25,11 @@ fn manage_opts_in_and_leaves_the_other_tags_alone() {
     assert!(run.stdout.contains("with the profile default"), "{run:?}");
     assert_eq!(tags(&node, 101), "autoscale;prod;web");
     let again = node.agent(["manage", "101"]).succeeded().stdout;
-    assert!(
-        again.contains("was already managed with the profile default"),
-        "{again}"
-    );
-    node.agent(["manage", "101", "--profile", "database"])
-        .succeeded();
+    assert!(again.contains("was already managed with the profile default"), "{again}");
+    node.agent(["manage", "101", "--profile", "database"]).succeeded();
     assert_eq!(tags(&node, 101), "autoscale-database;prod;web");
-    eventually("the daemon manages it, and no other", || {
-        managed(&daemon) == [101]
-    });
-    history_says(
-        &node,
-        101,
-        "manage by root@pam: qm set 101 --tags 'prod;web;autoscale'",
-    );
+    eventually("the daemon manages it, and no other", || managed(&daemon) == [101]);
+    history_says(&node, 101, "manage by root@pam: qm set 101 --tags 'prod;web;autoscale'");
     let history = node.agent(["history", "101"]).succeeded().stdout;
     assert!(!history.contains("already"), "{history}");
     let unknown = node.agent(["manage", "102", "--profile", "databse"]);
@@ -60,8 +50,7 @@ fn manage_waits_for_a_change_in_progress() {
     daemon.eventually("the VM is being changed", |state| {
         state["vms"][0]["cpu"]["reason"]["code"] == "in_progress"
     });
-    node.agent(["manage", "101", "--profile", "database"])
-        .succeeded();
+    node.agent(["manage", "101", "--profile", "database"]).succeeded();
     assert_eq!(tags(&node, 101), "autoscale-database");
     assert_eq!(node.vm(101).vcpus, 4);
 }
@@ -77,21 +66,14 @@ fn pools_names_ranges_and_tags_select_and_exclude() {
         Vm::new(301).tags(""),
     ];
     let node = Node::with(vms);
-    node.write(
-        "etc/pve/user.cfg",
-        "user:root@pam:1:0::::\npool:prod::101,203::\n",
-    );
+    node.write("etc/pve/user.cfg", "user:root@pam:1:0::::\npool:prod::101,203::\n");
     node.write_config(&format!(
         "{QUICK}select: {{vms: [pool:prod, \"name:web-*\", 201-202], exclude: [tag:legacy, 203]}}\n"
     ));
     let daemon = node.daemon();
-    eventually("the agent manages those", || {
-        managed(&daemon) == [101, 102, 201]
-    });
+    eventually("the agent manages those", || managed(&daemon) == [101, 102, 201]);
     node.agent(["release", "102"]).succeeded();
-    eventually("the released VM is left alone", || {
-        managed(&daemon) == [101, 201]
-    });
+    eventually("the released VM is left alone", || managed(&daemon) == [101, 201]);
     let excluded = node.agent(["manage", "203"]);
     assert!(excluded.stderr.contains("select.exclude"), "{excluded:?}");
 }
@@ -107,45 +89,25 @@ fn the_excluding_tag_ends_a_maximum_below_the_configured_size_only_if_it_is_regi
     node.agent(["manage", "101", "--cpu", "2..2"]).succeeded();
     node.agent(["manage", "102", "--cpu", "1..6"]).succeeded();
     // The file then has the maximum, and only the agent's record has the configured size.
-    eventually("the maximum applies", || {
-        node.conf(101).contains("vcpus: 2\n")
-    });
+    eventually("the maximum applies", || node.conf(101).contains("vcpus: 2\n"));
     for vm in ["101", "102", "103"] {
         node.qm(["set", vm, "--tags", "no-autoscale"]).succeeded();
     }
-    eventually("only the VM with the low maximum stays", || {
-        managed(&daemon) == [101]
-    });
+    eventually("only the VM with the low maximum stays", || managed(&daemon) == [101]);
 
     let ignored = "the tag no-autoscale has no effect, because the guest has a maximum below its configured size";
     let doctor = node.agent(["doctor"]).stdout;
-    assert_eq!(
-        doctor.matches("no-autoscale has no effect").count(),
-        1,
-        "{doctor}"
-    );
+    assert_eq!(doctor.matches("no-autoscale has no effect").count(), 1, "{doctor}");
     for (vm, is_excluded) in [("101", false), ("102", true), ("103", true)] {
         let report = node.agent(["report", vm, "--output-format", "json"]).stdout;
         let compact = report.replace(' ', "");
-        assert_eq!(
-            compact.contains("\"excluded\":true"),
-            is_excluded,
-            "{report}"
-        );
+        assert_eq!(compact.contains("\"excluded\":true"), is_excluded, "{report}");
         let prepared = node.agent(["prepare", vm, "--yes"]);
-        assert_eq!(
-            prepared.stderr.contains("it is excluded"),
-            is_excluded,
-            "{prepared:?}"
-        );
+        assert_eq!(prepared.stderr.contains("it is excluded"), is_excluded, "{prepared:?}");
     }
     let log = daemon.log();
     assert!(log.contains(&format!("VM 101: {ignored}")), "{log}");
-    assert_eq!(
-        log.matches("no-autoscale has no effect").count(),
-        1,
-        "{log}"
-    );
+    assert_eq!(log.matches("no-autoscale has no effect").count(), 1, "{log}");
     assert_eq!(node.vm(101).vcpus, 2);
 
     node.write("etc/pve/datacenter.cfg", "registered-tags: no-autoscale\n");
@@ -173,10 +135,7 @@ fn only_registered_tags_opt_in_where_no_others_are_trusted() {
     let line = "pvesh set /cluster/options --registered-tags 'autoscale'";
     let doctor = node.agent(["doctor"]);
     assert_eq!(doctor.code, Some(3));
-    assert!(
-        doctor.stdout.contains(&format!("register them: `{line}`")),
-        "{doctor:?}"
-    );
+    assert!(doctor.stdout.contains(&format!("register them: `{line}`")), "{doctor:?}");
     let refused = node.agent(["manage", "101"]);
     assert!(refused.stderr.contains(line), "{refused:?}");
     node.write("etc/pve/datacenter.cfg", "registered-tags: autoscale\n");
@@ -191,9 +150,7 @@ fn unreadable_pools_stop_the_agent_only_if_a_pool_excludes_vms() {
         let _ = std::fs::remove_file(node.path("etc/pve/user.cfg"));
         std::fs::create_dir(node.path("etc/pve/user.cfg")).unwrap();
         node.write_config(&format!("select: {select}\n"));
-        let state = node
-            .agent(["run", "--once", "--output-format", "json"])
-            .json();
+        let state = node.agent(["run", "--once", "--output-format", "json"]).json();
         assert_eq!(state["vms"].as_array().unwrap().len(), managed, "{select}");
     }
 }

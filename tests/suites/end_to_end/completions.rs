@@ -1,11 +1,7 @@
 //! Completion in real shells: bash, zsh and fish, each in a terminal of tmux. Every command and option is offered, and
 //! VM numbers, profiles and channels are those of the running daemon.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use std::fs;
 use std::path::Path;
@@ -92,11 +88,8 @@ fn every_option(terminal: &Terminal, command: &Command) {
 fn values_of_options(terminal: &Terminal, command: &Command) {
     for sub in visible(command) {
         for arg in sub.get_arguments() {
-            let values: Vec<String> = arg
-                .get_possible_values()
-                .iter()
-                .map(|value| value.get_name().to_owned())
-                .collect();
+            let values: Vec<String> =
+                arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
             let of_all = arg.is_global_set() && sub.get_name() != "status";
             if values.len() < 2 || of_all || !arg.get_action().takes_values() {
                 continue;
@@ -122,18 +115,13 @@ fn values_of_options(terminal: &Terminal, command: &Command) {
 fn values_of_the_daemon(terminal: &Terminal, root: &Path) {
     let root = root.display();
     let start = format!("vm-autoscale --root {root}");
-    for name in [
-        "explain", "apply", "history", "doctor", "prepare", "release",
-    ] {
+    for name in ["explain", "apply", "history", "doctor", "prepare", "release"] {
         terminal.offers(&format!("{start} {name} "), ["101", "205"]);
         terminal.completes(&format!("{start} {name} 2"), &format!("{start} {name} 205"));
     }
     for name in ["check-config", "backtest"] {
         terminal.offers(&format!("{start} {name} --vm "), ["101", "205"]);
-        terminal.offers(
-            &format!("{start} {name} --profile "),
-            ["database", "default"],
-        );
+        terminal.offers(&format!("{start} {name} --profile "), ["database", "default"]);
     }
     terminal.completes(
         &format!("{start} check-config --vm=2"),
@@ -172,9 +160,7 @@ fn in_bash(files: &[&str]) -> String {
         fs::write(folder.path().join(file), "").unwrap();
     }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/completions/vm-autoscale.bash");
-    let binaries = Path::new(env!("CARGO_BIN_EXE_vm-autoscale"))
-        .parent()
-        .unwrap();
+    let binaries = Path::new(env!("CARGO_BIN_EXE_vm-autoscale")).parent().unwrap();
     // Outside of a completion, bash's own `compopt` is an error.
     let typed = "source \"$0\"; compopt() { echo \"$@\"; }; COMP_WORDS=(vm-autoscale backtest --trace ''); COMP_CWORD=3; \
         _vm_autoscale; printf '%s\\n' \"${COMPREPLY[@]}\"";

@@ -43,18 +43,13 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
     });
     daemon.stop();
     let shared = node.read("etc/pve/vm-autoscale/vms/200.json");
-    assert!(
-        shared.contains("hurt_until"),
-        "the next node needs the hold: {shared}"
-    );
+    assert!(shared.contains("hurt_until"), "the next node needs the hold: {shared}");
 }
 
 #[test]
 fn a_program_within_the_configured_size_survives_before_pct_has_ended() {
     let (node, daemon) = just_shrunk(Ct::new(200));
-    eventually("the hard limit is back", || {
-        node.truth_now().containers[&200].hard_mib == 4096.0
-    });
+    eventually("the hard limit is back", || node.truth_now().containers[&200].hard_mib == 4096.0);
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
     daemon.says("; undone: ");
     let ct = &node.truth_now().containers[&200];
@@ -125,14 +120,9 @@ fn a_frozen_container_is_left_alone_and_called_by_its_name() {
     let ct = Ct::new(200).set("cores", 4).set("cpulimit", 1);
     let node = Node::with_containers([ct.uses(0.2, 300.0)]);
     node.write_config(QUICK);
-    node.write(
-        "sys/fs/cgroup/lxc/200/cgroup.events",
-        "populated 1\nfrozen 1\n",
-    );
+    node.write("sys/fs/cgroup/lxc/200/cgroup.events", "populated 1\nfrozen 1\n");
     let daemon = node.daemon();
-    eventually("the agent knows", || {
-        code(&daemon, 200, "memory") == "not_executing"
-    });
+    eventually("the agent knows", || code(&daemon, 200, "memory") == "not_executing");
     for command in [vec!["status"], vec!["explain", "200"]] {
         let reported = node.agent(command).stdout;
         assert!(
@@ -150,9 +140,7 @@ fn a_release_takes_no_memory_that_the_container_uses() {
     let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
     node.write_config(&memory("{min: 3584MiB, max: 8GiB}"));
     let daemon = node.daemon();
-    eventually("the guest has its minimum", || {
-        node.ct_conf(200).contains("memory: 3584\n")
-    });
+    eventually("the guest has its minimum", || node.ct_conf(200).contains("memory: 3584\n"));
     // Files that are read again and again.
     node.load_ct(200, |load| load.files_mib = 3200.0);
     eventually("they are in memory", || node.ct(200).cache_mib > 3100.0);
@@ -180,10 +168,7 @@ fn doctor_says_why_no_method_of_a_container_moves() {
     node.write("proc/net/unix", socket);
     let doctor = |ct: &str, why: &str| {
         let doctor = node.agent(["doctor", ct]).stdout;
-        assert!(
-            doctor.contains(why) && !doctor.contains("can change now"),
-            "{doctor}"
-        );
+        assert!(doctor.contains(why) && !doctor.contains("can change now"), "{doctor}");
     };
     doctor("200", "outside of the control group lxc/200");
     fs::remove_file(node.path("sys/fs/cgroup/cgroup.controllers")).unwrap();
@@ -262,10 +247,7 @@ fn a_harmful_shrink_is_undone_in_the_kernel_although_the_container_is_locked() {
 fn a_late_undo_keeps_the_size_that_an_admin_wrote_to_the_file() {
     let (node, daemon) = undone_in_the_kernel();
     let conf = node.ct_conf(200).replace("lock: backup\n", "");
-    let shrunk = conf
-        .lines()
-        .find(|line| line.starts_with("memory: "))
-        .unwrap();
+    let shrunk = conf.lines().find(|line| line.starts_with("memory: ")).unwrap();
     node.write(CONF, &conf.replace(shrunk, "memory: 4000"));
     daemon.says("memory was changed by hand");
     assert!(node.ct_conf(200).contains("memory: 4000\n"));

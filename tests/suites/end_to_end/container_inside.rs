@@ -35,9 +35,7 @@ fn programs_in_a_container_see_its_new_cpus_and_memory_but_not_its_cpulimit() {
     node.load_ct(200, |load| {
         (load.cpu, load.memory_mib) = (Curve::Constant(3.0), Curve::Constant(1900.0));
     });
-    eventually("programs see more", || {
-        cpus("200") >= 3 && total_mib(&node) > 2048
-    });
+    eventually("programs see more", || cpus("200") >= 3 && total_mib(&node) > 2048);
     let listed = inside(&node, "200", &["cat", "/proc/cpuinfo"]);
     let listed = listed.lines().filter(|line| line.starts_with("processor"));
     assert!(listed.count() >= 3);

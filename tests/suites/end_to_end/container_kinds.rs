@@ -36,11 +36,7 @@ const KINDS: [Kind; 8] = [
         "the node keeps the read cache of ZFS, outside of the limit: more memory for the container does not speed up \
          reading (`files_on_zfs_need_no_memory_of_the_container`)",
     ),
-    kind(
-        "with `swap` that the node has",
-        |ct| ct.set("swap", 512),
-        "",
-    ),
+    kind("with `swap` that the node has", |ct| ct.set("swap", 512), ""),
     kind(
         "with more `swap` than the node has",
         |ct| ct.set("swap", 4096),
@@ -66,11 +62,7 @@ fn table() -> String {
 
 #[test]
 fn the_table_of_container_kinds_is_up_to_date() {
-    has_table(
-        "tests/suites/end_to_end/guests.md",
-        "container_kinds",
-        &table(),
-    );
+    has_table("tests/suites/end_to_end/guests.md", "container_kinds", &table());
 }
 
 #[test]
@@ -81,9 +73,7 @@ fn files_on_zfs_need_no_memory_of_the_container() {
     let node = Node::with_containers([ct]);
     node.write_config(&memory("{min: 512MiB}"));
     let daemon = node.daemon();
-    eventually("memory is taken", || {
-        !node.ct_conf(200).contains("memory: 2048\n")
-    });
+    eventually("memory is taken", || !node.ct_conf(200).contains("memory: 2048\n"));
     assert_eq!(node.ct(200).refaults, 0);
     daemon.stop();
 }

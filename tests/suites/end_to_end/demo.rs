@@ -40,10 +40,7 @@ fn the_demo_shows_a_vm_that_grows_and_comes_back_and_a_failover() {
     assert!(text.ends_with("pve-sim -- play\n"), "{text}");
     for line in text.lines() {
         assert!(line.chars().count() <= 80, "wider than 80 columns: {line}");
-        assert!(
-            !line.contains('\u{1b}'),
-            "an escape without a terminal: {line}"
-        );
+        assert!(!line.contains('\u{1b}'), "an escape without a terminal: {line}");
     }
 }
 

@@ -1,10 +1,6 @@
 //! Tests of VMs that another node could have to take.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use std::time::Duration;
 
@@ -26,19 +22,12 @@ fn beside_a_smaller_one(free_mib: u64) -> impl FnOnce(&mut Scenario) {
     move |scenario| {
         scenario.node.cluster = Some("lab".to_owned());
         scenario.node.cpus = 32;
-        scenario
-            .others
-            .insert("pve2".to_owned(), smaller(true, free_mib));
+        scenario.others.insert("pve2".to_owned(), smaller(true, free_mib));
     }
 }
 
 fn smaller(online: bool, memory_free_mib: u64) -> OtherSpec {
-    OtherSpec {
-        online,
-        cpus: 4,
-        memory_mib: 16 * 1024,
-        memory_free_mib,
-    }
+    OtherSpec { online, cpus: 4, memory_mib: 16 * 1024, memory_free_mib }
 }
 
 /// Two busy VMs of 8 cores, of which high availability looks after 101.
@@ -54,20 +43,13 @@ fn a_vm_of_high_availability_grows_only_as_far_as_another_node_could_take_it() {
     busy_pair(&node);
     node.write_config("check_interval: 1s\n");
     let daemon = node.daemon();
-    eventually("the other VM has all it needs", || {
-        node.vm(102).vcpus_online == 8
-    });
-    eventually("101 has what the other node has", || {
-        node.vm(101).vcpus_online == 4
-    });
+    eventually("the other VM has all it needs", || node.vm(102).vcpus_online == 8);
+    eventually("101 has what the other node has", || node.vm(101).vcpus_online == 4);
     let why = "no other node could run the VM at a larger size: pve2 has capacity for 4 cores";
     let explained = || node.agent(["explain", "101"]).stdout;
     eventually("the reason is shown", || explained().contains(why));
     // While that node is off, holding the VM back makes room nowhere.
-    let off = Command::Other {
-        node: "pve2".to_owned(),
-        is: smaller(false, 8 * 1024),
-    };
+    let off = Command::Other { node: "pve2".to_owned(), is: smaller(false, 8 * 1024) };
     node.control(&off);
     eventually("the VM has all vCPUs", || node.vm(101).vcpus_online == 8);
     assert!(daemon.stop().success());
@@ -76,40 +58,24 @@ fn a_vm_of_high_availability_grows_only_as_far_as_another_node_could_take_it() {
 #[test]
 fn memory_grows_only_as_far_as_another_node_has_capacity_and_shrinks_for_nothing() {
     let vm = || {
-        let needy = Vm::new(101)
-            .cores(2)
-            .vcpus(2)
-            .memory(16 * 1024)
-            .set("shares", 0);
+        let needy = Vm::new(101).cores(2).vcpus(2).memory(16 * 1024).set("shares", 0);
         needy.balloon(4096).cpu(0.1).uses_memory(2500.0)
     };
     let node = Node::shaped(beside_a_smaller_one(9 * 1024), [vm()]);
     node.write_config("check_interval: 1s\nhost: {failover_fit: all, reserve_memory: 2GiB}\n");
     let daemon = node.daemon();
     eventually("the agent is up", || daemon.log().contains(" started; "));
-    let rise = Ramp {
-        from: 2500.0,
-        to: 6500.0,
-        after_s: 0.0,
-        over_s: 30.0,
-    };
+    let rise = Ramp { from: 2500.0, to: 6500.0, after_s: 0.0, over_s: 30.0 };
     node.set_load(101, |load| load.memory_mib = Curve::Ramp(rise));
     // 16 GiB of which 7 are used: to 90 % there are 7.4 GiB, and 7 above the reserve.
-    eventually("the guest has what would fit there", || {
-        node.vm(101).balloon_mib == 7 * 1024
-    });
+    eventually("the guest has what would fit there", || node.vm(101).balloon_mib == 7 * 1024);
     let why = "pve2 has capacity for 7 GiB";
     let explained = || node.agent(["explain", "101"]).stdout;
     eventually("the reason is shown", || explained().contains(why));
     // The other node fills up, and the VM keeps its size.
-    let full = Command::Other {
-        node: "pve2".to_owned(),
-        is: smaller(true, 1024),
-    };
+    let full = Command::Other { node: "pve2".to_owned(), is: smaller(true, 1024) };
     node.control(&full);
-    eventually("the new number is known", || {
-        explained().contains("pve2 has capacity for 0")
-    });
+    eventually("the new number is known", || explained().contains("pve2 has capacity for 0"));
     assert_eq!(node.vm(101).balloon_mib, 7 * 1024);
     assert!(daemon.stop().success());
 }
@@ -119,9 +85,7 @@ fn an_online_node_that_reports_nothing_has_no_capacity() {
     let busy = Vm::new(101).cores(8).vcpus(1).cpu(8.0);
     let with_a_silent_one = |scenario: &mut Scenario| {
         scenario.node.cluster = Some("lab".to_owned());
-        scenario
-            .elsewhere
-            .insert("pve2".to_owned(), Default::default());
+        scenario.elsewhere.insert("pve2".to_owned(), Default::default());
     };
     let node = Node::shaped(with_a_silent_one, [busy]);
     node.write_config("check_interval: 1s\nhost: {failover_fit: all}\n");
@@ -169,19 +133,12 @@ fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_war
     let metrics = || node.agent(["metrics"]).stdout;
     assert!(metrics().contains(&metric("no")), "{}", metrics());
 
-    node.write(
-        "etc/pve/nodes/pve1/qemu-server/101.conf",
-        "cores: 2\nmemory: 4096\n",
-    );
+    node.write("etc/pve/nodes/pve1/qemu-server/101.conf", "cores: 2\nmemory: 4096\n");
     daemon.says("the HA guests can start on another node again");
     assert!(metrics().contains(&metric("yes")), "{}", metrics());
     let events = node.agent(["history", "--output-format", "json"]).json();
     let is_warning = |it: &&Value| it["event"] == "degraded" && it["what"] == "failover-start";
-    assert_eq!(
-        events.as_array().unwrap().iter().filter(is_warning).count(),
-        1,
-        "{events}"
-    );
+    assert_eq!(events.as_array().unwrap().iter().filter(is_warning).count(), 1, "{events}");
     assert!(daemon.stop().success());
 }
 
@@ -197,12 +154,7 @@ fn the_advice_to_make_guests_smaller_respects_minimums_and_exclusions() {
     let sizes = [(101, 24), (102, 24), (103, 14)];
     let vms = sizes.map(|(id, gib)| {
         let tag = if id == 102 { "no-autoscale" } else { "web" };
-        Vm::new(id)
-            .cores(2)
-            .memory(gib << 10)
-            .without("balloon")
-            .tags(tag)
-            .uses_memory(1000.0)
+        Vm::new(id).cores(2).memory(gib << 10).without("balloon").tags(tag).uses_memory(1000.0)
     });
     let node = Node::shaped(beside_a_smaller_one(15 * 1024), vms);
     node.write("etc/pve/corosync.conf", "quorum {\n two_node: 1\n}\n");
@@ -227,9 +179,7 @@ fn the_advice_to_make_guests_smaller_respects_minimums_and_exclusions() {
     let recommended = || own_report(&node)["offer"]["guests"][0]["recommended"].clone();
     eventually("the agent shares a size", || !recommended().is_null());
     assert_eq!(recommended(), 14 * 1024);
-    let report = node
-        .agent(["report", "--cluster", "--output-format", "json"])
-        .json();
+    let report = node.agent(["report", "--cluster", "--output-format", "json"]).json();
     let all = &report["failover"]["nodes"][0]["all"];
     assert_eq!(all["make_smaller"], json!([101]), "{all}");
     assert!(daemon.stop().success());

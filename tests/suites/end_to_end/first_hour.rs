@@ -35,24 +35,13 @@ const fn kind(
     changes: &'static [&'static str],
     why: &'static str,
 ) -> Kind {
-    Kind {
-        name,
-        shape,
-        changes,
-        why,
-        restored: ALL_OF_IT,
-    }
+    Kind { name, shape, changes, why, restored: ALL_OF_IT }
 }
 
 const ALL: &[&str] = &["balloon", "vcpus"];
 const KINDS: [Kind; 15] = [
     kind("CPU hotplug, `balloon` below `memory`", |vm| vm, ALL, ""),
-    kind(
-        "CPU hotplug, `cores: 8`, `vcpus: 2`",
-        |vm| vm.cores(8),
-        ALL,
-        "",
-    ),
+    kind("CPU hotplug, `cores: 8`, `vcpus: 2`", |vm| vm.cores(8), ALL, ""),
     kind(
         "CPU hotplug and a `cpulimit`",
         |vm| vm.set("cpulimit", 2),
@@ -71,33 +60,20 @@ const KINDS: [Kind; 15] = [
         &["cpulimit"],
         "",
     ),
-    kind(
-        "no balloon device (`balloon: 0`)",
-        |vm| vm.balloon(0),
-        &["vcpus"],
-        "",
-    ),
+    kind("no balloon device (`balloon: 0`)", |vm| vm.balloon(0), &["vcpus"], ""),
     kind(
         "no balloon driver in the guest",
         |vm| vm.guest(|guest| guest.balloon_driver = false),
         &["vcpus"],
         "its need of memory is unknown",
     ),
-    kind(
-        "`shares` that is not 0",
-        |vm| vm.set("shares", 500),
-        ALL,
-        "",
-    ),
+    kind("`shares` that is not 0", |vm| vm.set("shares", 500), ALL, ""),
     kind("`affinity`", |vm| vm.set("affinity", "0-3"), ALL, ""),
     Kind {
         restored: "the whole configuration; `vcpus` takes effect with the next power cycle",
         ..kind(
             "Windows",
-            |vm| {
-                vm.set("ostype", "win11")
-                    .guest(|guest| guest.releases_vcpus = false)
-            },
+            |vm| vm.set("ostype", "win11").guest(|guest| guest.releases_vcpus = false),
             ALL,
             "",
         )
@@ -116,20 +92,13 @@ const KINDS: [Kind; 15] = [
     ),
     kind(
         "`amd-sev`, no CPU hotplug",
-        |vm| {
-            vm.without_hotplug()
-                .set("amd-sev", "type=std")
-                .without("balloon")
-        },
+        |vm| vm.without_hotplug().set("amd-sev", "type=std").without("balloon"),
         &[],
         "its memory is pinned",
     ),
     kind(
         "`virtiofs0`",
-        |vm| {
-            vm.set("virtiofs0", "share")
-                .set("hotplug", "disk,network,cpu")
-        },
+        |vm| vm.set("virtiofs0", "share").set("hotplug", "disk,network,cpu"),
         ALL,
         "",
     ),
@@ -144,10 +113,7 @@ fn table() -> String {
             (false, "") => options.join(", "),
             (false, why) => format!("{}; {why}", options.join(", ")),
         };
-        format!(
-            "| {} | {changed} | nothing | {} |\n",
-            kind.name, kind.restored
-        )
+        format!("| {} | {changed} | nothing | {} |\n", kind.name, kind.restored)
     };
     "| VM | changed when it needs more | taken | restored by `release` |\n|---|---|---|---|\n"
         .to_owned()
@@ -181,9 +147,7 @@ fn in_the_first_hour_each_kind_of_vm_is_only_given_more_and_release_restores_it(
         let then = lines(&before[id as usize - 101]);
         let options = now.symmetric_difference(&then);
         let options = options.filter(|line| !line.starts_with('#'));
-        options
-            .map(|line| line.split(':').next().unwrap_or_default().to_owned())
-            .collect()
+        options.map(|line| line.split(':').next().unwrap_or_default().to_owned()).collect()
     };
     let sizes = || -> Vec<_> {
         let running = node.truth().vms.into_values();
@@ -202,19 +166,13 @@ fn in_the_first_hour_each_kind_of_vm_is_only_given_more_and_release_restores_it(
     for (id, _) in ids() {
         node.set_load(id, |load| {
             load.cpu = Curve::Constant(4.0);
-            load.memory_mib = Curve::Ramp(Ramp {
-                from: 600.0,
-                to: 4000.0,
-                after_s: 0.0,
-                over_s: 90.0,
-            });
+            load.memory_mib =
+                Curve::Ramp(Ramp { from: 600.0, to: 4000.0, after_s: 0.0, over_s: 90.0 });
         });
     }
     for (id, kind) in ids() {
         let expected: BTreeSet<String> = kind.changes.iter().map(|&o| o.to_owned()).collect();
-        eventually(&format!("{}: it is given more", kind.name), || {
-            changed(id) == expected
-        });
+        eventually(&format!("{}: it is given more", kind.name), || changed(id) == expected);
     }
     eventually("all have what they need", || {
         let vms = node.truth().vms;

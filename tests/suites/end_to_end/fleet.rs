@@ -11,13 +11,7 @@ fn screen(node: &Node, command: &str, code: i32) -> String {
     let mut process = node.agent_process(command.split(' '));
     process.env("COLUMNS", "80");
     let run = Run::execute(process, "vm-autoscale");
-    assert_eq!(
-        run.code,
-        Some(code),
-        "{command}: {}{}",
-        run.stdout,
-        run.stderr
-    );
+    assert_eq!(run.code, Some(code), "{command}: {}{}", run.stdout, run.stderr);
     println!("$ vm-autoscale {command}\n{}", run.stdout);
     // A command stays on one line, so that it can be copied.
     let is_command = |line: &str| line.trim_start().starts_with('`') || line.ends_with("; done");
@@ -32,10 +26,7 @@ fn next_steps(status: &str) -> String {
     let table = status.split("\n\n").nth(1).unwrap();
     let (figures, step) = (table.find("CPU").unwrap(), table.find("NEXT STEP").unwrap());
     let row = |line: &str| {
-        let words = line[step..]
-            .split(|c: char| c.is_ascii_digit())
-            .next()
-            .unwrap();
+        let words = line[step..].split(|c: char| c.is_ascii_digit()).next().unwrap();
         format!("{}{}\n", &line[..figures], words.trim_end())
     };
     table.lines().map(row).collect()
@@ -65,15 +56,11 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     let resting = screen(&node, "explain 101", 0);
     assert!(resting.contains("keeps its 8 GiB"), "{resting}");
     let doctor = screen(&node, "doctor --all", 3);
-    let findings = doctor
-        .lines()
-        .filter(|line| line.starts_with("  FAIL") || line.starts_with("  WARN"));
+    let findings =
+        doctor.lines().filter(|line| line.starts_with("  FAIL") || line.starts_with("  WARN"));
     let findings = Vec::from_iter(findings);
     assert!(
-        !findings.is_empty()
-            && findings
-                .iter()
-                .all(|line| line.starts_with("  FAIL VM 117: ")),
+        !findings.is_empty() && findings.iter().all(|line| line.starts_with("  FAIL VM 117: ")),
         "{doctor}"
     );
     let guests = &doctor[doctor.find("Guests").unwrap()..doctor.rfind("PASS").unwrap()];
@@ -89,16 +76,10 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
 
     daemon.stop();
     let daemon = node.daemon();
-    eventually_within(
-        Duration::from_secs(300),
-        "the shortage is found again",
-        || {
-            let state = daemon
-                .state()
-                .filter(|state| state["agent"]["pid"] == daemon.pid());
-            state.is_some_and(|state| state["problems"].to_string().contains("vm-117-cpu-max"))
-        },
-    );
+    eventually_within(Duration::from_secs(300), "the shortage is found again", || {
+        let state = daemon.state().filter(|state| state["agent"]["pid"] == daemon.pid());
+        state.is_some_and(|state| state["problems"].to_string().contains("vm-117-cpu-max"))
+    });
     let history = node.agent(["history", "117"]).stdout;
     assert_eq!(history.matches("cores of CPU").count(), 1, "{history}");
     insta::assert_snapshot!("release_all", screen(&node, "release --all", 0));
@@ -120,13 +101,8 @@ fn manage_says_what_the_guest_gets_and_when() {
     );
     let daemon = node.daemon();
     daemon.eventually("the agent has decided", |state| state["vms"].is_array());
-    let screens: String = (101..=105)
-        .map(|vm| screen(&node, &format!("manage {vm}"), 0))
-        .collect();
+    let screens: String = (101..=105).map(|vm| screen(&node, &format!("manage {vm}"), 0)).collect();
     insta::assert_snapshot!("manage_one", screens);
     let silent = node.agent(["manage", "106"]).succeeded().stdout;
-    assert!(
-        silent.contains("the range of memory is not known yet: "),
-        "{silent}"
-    );
+    assert!(silent.contains("the range of memory is not known yet: "), "{silent}");
 }

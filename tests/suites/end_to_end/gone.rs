@@ -46,11 +46,7 @@ impl Scaled {
                 has_ended && current["reason"]["code"] != "in_progress"
             })
         });
-        Self {
-            node,
-            daemon,
-            before,
-        }
+        Self { node, daemon, before }
     }
 
     /// Ends the agent, and removes the paths `lost` under the root.
@@ -98,11 +94,7 @@ fn a_vm_on_a_node_whose_agent_never_ran_is_released_by_the_program_alone() {
 
 #[test]
 fn a_vm_whose_tag_was_removed_by_hand_is_named_by_doctor_and_released() {
-    let Scaled {
-        node,
-        daemon,
-        before,
-    } = Scaled::new();
+    let Scaled { node, daemon, before } = Scaled::new();
     node.set_conf(101, "tags", None);
     daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty)
@@ -111,10 +103,7 @@ fn a_vm_whose_tag_was_removed_by_hand_is_named_by_doctor_and_released() {
     let doctor = node.agent(["doctor"]);
     // A `qm set` could take memory that the running VM needs.
     let line = "still has sizes that an agent set: `vm-autoscale release 101`\n";
-    assert!(
-        doctor.code == Some(3) && doctor.stdout.contains(line),
-        "{doctor:?}"
-    );
+    assert!(doctor.code == Some(3) && doctor.stdout.contains(line), "{doctor:?}");
     puts_right(&node, "release 101", &before);
 }
 
@@ -124,9 +113,7 @@ fn no_command_takes_needed_memory_from_a_vm_after_its_release() {
     let node = Node::with([vm.uses_memory(3500.0)]);
     node.write_config("check_interval: 1s\n");
     let _daemon = node.daemon();
-    eventually("the agent gives it more", || {
-        node.vm(101).balloon_mib > 3900
-    });
+    eventually("the agent gives it more", || node.vm(101).balloon_mib > 3900);
     let release = node.agent(["release", "101", "--force"]);
     assert!(
         release.code == Some(3) && release.stdout.contains("is not reduced to 2 GiB"),
@@ -138,44 +125,29 @@ fn no_command_takes_needed_memory_from_a_vm_after_its_release() {
     assert!(node.vm(101).balloon_target_mib > 3900 && node.vm(101).oom_kills == 0);
 
     node.set_load(101, |load| load.memory_mib = 500.0.into());
-    eventually(
-        "a release takes the memory that is no longer needed",
-        || {
-            node.agent(["release", "101"]);
-            node.vm(101).balloon_target_mib == 2048
-        },
-    );
+    eventually("a release takes the memory that is no longer needed", || {
+        node.agent(["release", "101"]);
+        node.vm(101).balloon_target_mib == 2048
+    });
 }
 
 #[test]
 fn a_node_that_was_reinstalled_finds_the_shared_settings_again() {
-    let own = [
-        "var/lib/vm-autoscale",
-        "run/vm-autoscale",
-        "etc/vm-autoscale",
-    ];
+    let own = ["var/lib/vm-autoscale", "run/vm-autoscale", "etc/vm-autoscale"];
     let (node, before) = Scaled::new().without_agent(&own);
     let daemon = node.daemon();
-    daemon.eventually("the agent still manages the VM", |state| {
-        state["vms"][0]["vmid"] == 101
-    });
+    daemon.eventually("the agent still manages the VM", |state| state["vms"][0]["vmid"] == 101);
     puts_right(&node, "release 101", &before);
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 }
 
 #[test]
 fn after_the_only_node_is_reinstalled_the_notes_of_restored_vms_supply_the_baseline() {
-    let all = [
-        "var/lib/vm-autoscale",
-        "run/vm-autoscale",
-        "etc/vm-autoscale",
-        "etc/pve/vm-autoscale",
-    ];
+    let all =
+        ["var/lib/vm-autoscale", "run/vm-autoscale", "etc/vm-autoscale", "etc/pve/vm-autoscale"];
     let (node, before) = Scaled::new().without_agent(&all);
     let daemon = node.daemon();
-    daemon.eventually("the agent manages the VM", |state| {
-        state["vms"][0]["vmid"] == 101
-    });
+    daemon.eventually("the agent manages the VM", |state| state["vms"][0]["vmid"] == 101);
     puts_right(&node, "release --all", &before);
 }
 
@@ -204,9 +176,7 @@ fn without_the_program_the_shared_file_has_the_former_values_for_qm() {
 /// The clone that `qm clone --description` makes of VM 101 (tests/data/recordings/copies/clone-with-description.conf).
 fn clone_without_notes(node: &Node, tags: &str) -> String {
     let source = node.conf(101);
-    let kept = source
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.starts_with("tags:"));
+    let kept = source.lines().filter(|line| !line.starts_with('#') && !line.starts_with("tags:"));
     let kept: String = kept.map(|line| format!("{line}\n")).collect();
     format!("#A copy\n{kept}tags: {tags}\n")
 }
@@ -226,16 +196,12 @@ fn doctor_names_a_clone_without_notes_and_its_command_but_no_release_changes_it(
         let copy = clone_without_notes(&node, tags);
         node.write(&format!("etc/pve/nodes/pve1/qemu-server/{vm}.conf"), &copy);
     }
-    eventually("the node lists them", || {
-        node.read("etc/pve/.vmlist").contains("\"400\"")
-    });
+    eventually("the node lists them", || node.read("etc/pve/.vmlist").contains("\"400\""));
     let doctor = node.agent(["doctor"]).stdout;
     let warning = "Guests 200 300 400\n  WARN may be a copy of VM 101";
     assert!(doctor.contains(warning), "{doctor}");
     let line = doctor.split('`').find(|it| it.starts_with("qm set VMID"));
-    let line = line
-        .unwrap_or_else(|| panic!("{doctor}"))
-        .replace("VMID", "300");
+    let line = line.unwrap_or_else(|| panic!("{doctor}")).replace("VMID", "300");
     // The exact line restores a copy.
     node.qm(line.split(' ').skip(1)).succeeded();
     assert_eq!(sizes(&node.conf(300)), own, "{line}");
@@ -260,11 +226,7 @@ fn an_agent_that_finds_a_clone_without_notes_only_warns() {
     node.write_config("profiles: {default: {mode: observe}}\n");
     let daemon = node.daemon();
     daemon.says("WARN VM 102 has the sizes that an agent set in VM 101");
-    assert!(
-        daemon
-            .log()
-            .contains("if it is a copy of that VM, set vcpus 2")
-    );
+    assert!(daemon.log().contains("if it is a copy of that VM, set vcpus 2"));
     assert!(!node.path("etc/pve/vm-autoscale/vms/102.json").exists());
 }
 
@@ -286,11 +248,7 @@ fn a_release_names_the_line_that_qm_would_delete_and_ends_when_it_is_corrected()
         let text = format!("{}{}", run.stdout, run.stderr);
         // A terminal breaks lines at blanks.
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        for words in [
-            "affinity: ",
-            "would delete",
-            "/etc/pve/qemu-server/101.conf",
-        ] {
+        for words in ["affinity: ", "would delete", "/etc/pve/qemu-server/101.conf"] {
             assert!(text.contains(words), "{words}: {run:?}");
         }
     }
@@ -305,12 +263,8 @@ fn a_release_names_the_line_that_qm_would_delete_and_ends_when_it_is_corrected()
 #[ignore = "slow: .ci/run runs it"]
 fn unusual_notes_neither_block_a_release_nor_get_lost() {
     let too_long = format!("#{} Lager\n", "x".repeat(9000));
-    let notes: [&[u8]; 4] = [
-        b"#f\xfcr das Lager\n",
-        b"#a%00 Lager\n",
-        too_long.as_bytes(),
-        b"description: Lager\n",
-    ];
+    let notes: [&[u8]; 4] =
+        [b"#f\xfcr das Lager\n", b"#a%00 Lager\n", too_long.as_bytes(), b"description: Lager\n"];
     for note in notes {
         let (node, _) = Scaled::new().without_agent(&[]);
         let edited = [note, node.conf(101).as_bytes()].concat();
@@ -318,9 +272,6 @@ fn unusual_notes_neither_block_a_release_nor_get_lost() {
         let run = node.agent(["release", "101", "--offline"]);
         let conf = node.conf(101);
         assert!(!node.path(FACTS).exists(), "{run:?}");
-        assert!(
-            conf.contains("\nvcpus: 2\n") && conf.contains("Lager"),
-            "{conf}"
-        );
+        assert!(conf.contains("\nvcpus: 2\n") && conf.contains("Lager"), "{conf}");
     }
 }

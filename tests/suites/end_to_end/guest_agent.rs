@@ -40,10 +40,8 @@ impl Mock {
         let listener = UnixListener::bind(&mock.socket).unwrap();
         let (requests, ended) = (Arc::clone(&mock.requests), Arc::clone(&mock.ended));
         std::thread::spawn(move || {
-            for stream in listener
-                .incoming()
-                .flatten()
-                .take_while(|_| !ended.load(Ordering::SeqCst))
+            for stream in
+                listener.incoming().flatten().take_while(|_| !ended.load(Ordering::SeqCst))
             {
                 for line in BufReader::new(&stream).split(b'\n').map_while(Result::ok) {
                     let request: Value = serde_json::from_slice(&line).unwrap();
@@ -61,12 +59,8 @@ impl Mock {
     /// The arguments of each request for `command`.
     fn got(&self, command: &str) -> Vec<Value> {
         let requests = self.requests.lock().unwrap();
-        let matching = requests
-            .iter()
-            .filter(|request| request["execute"] == command);
-        matching
-            .map(|request| request["arguments"].clone())
-            .collect()
+        let matching = requests.iter().filter(|request| request["execute"] == command);
+        matching.map(|request| request["arguments"].clone()).collect()
     }
 
     fn visits(&self) -> usize {
@@ -86,18 +80,9 @@ fn usual_answer(request: &Value) -> String {
     let answer = |value: Value| format!("{}\n", json!({"return": value}));
     // As in qemu-guest-agent 3.1.
     if request.get("id").is_some() {
-        return format!(
-            "{}\n",
-            json!({"error": {"desc": "the member id is unexpected"}})
-        );
+        return format!("{}\n", json!({"error": {"desc": "the member id is unexpected"}}));
     }
-    let commands = [
-        "file-open",
-        "file-read",
-        "file-close",
-        "get-vcpus",
-        "set-vcpus",
-    ];
+    let commands = ["file-open", "file-read", "file-close", "get-vcpus", "set-vcpus"];
     let commands = commands.map(|name| json!({"name": format!("guest-{name}"), "enabled": true}));
     match request["execute"].as_str().unwrap() {
         "guest-sync-delimited" => format!("ÿ{}", answer(request["arguments"]["id"].clone())),
@@ -120,12 +105,8 @@ fn agents(node: &Node) -> GuestAgents {
 }
 
 fn need(agents: &GuestAgents) -> Result<Mib, GuestAgentError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .unwrap()
-        .block_on(agents.memory_need("101".parse().unwrap()))
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.unwrap().block_on(agents.memory_need("101".parse().unwrap()))
 }
 
 #[test]
@@ -137,10 +118,7 @@ fn report_asks_the_guest_agent_once_and_only_on_request() {
         run.json()["guests"][0]["memory"]["peak"].as_f64()
     };
     assert_eq!((peak(&[]), mock.visits()), (None, 0));
-    assert_eq!(
-        (peak(&["--guest-agent"]), mock.visits()),
-        (Some(NEED.as_f64()), 1)
-    );
+    assert_eq!((peak(&["--guest-agent"]), mock.visits()), (Some(NEED.as_f64()), 1));
     node.write_config("vms: {101: {guest_agent: read}}\n");
     assert_eq!(peak(&[]), Some(NEED.as_f64()));
     assert_eq!(mock.got("guest-file-close").len(), 2);
@@ -159,15 +137,10 @@ fn the_daemon_stores_the_need_of_a_managed_vm_and_changes_nothing_for_it() {
     );
     decides(&daemon, 3);
     assert!(daemon.stop().success());
-    let series = node
-        .agent(["history", "--samples", "101", "--output-format", "json"])
-        .succeeded()
-        .json();
+    let series =
+        node.agent(["history", "--samples", "101", "--output-format", "json"]).succeeded().json();
     assert!(
-        series["memory"]["peak"]
-            .as_array()
-            .unwrap()
-            .contains(&json!(NEED.as_f64())),
+        series["memory"]["peak"].as_array().unwrap().contains(&json!(NEED.as_f64())),
         "{series}"
     );
     assert_eq!(node.conf(101), before);
@@ -181,19 +154,13 @@ fn a_locked_vm_is_not_visited() {
     assert_eq!(need(&agents(&node)), Err(GuestAgentError::Locked));
     drop(held);
     node.set_conf(101, "lock", Some("backup"));
-    assert_eq!(
-        (need(&agents(&node)), mock.visits()),
-        (Err(GuestAgentError::Locked), 0)
-    );
+    assert_eq!((need(&agents(&node)), mock.visits()), (Err(GuestAgentError::Locked), 0));
 }
 
 #[test]
 fn a_faulty_agent_gives_an_error_and_keeps_no_file_open() {
     let node = without_balloon();
-    assert!(matches!(
-        need(&agents(&node)),
-        Err(GuestAgentError::Unreachable(_))
-    ));
+    assert!(matches!(need(&agents(&node)), Err(GuestAgentError::Unreachable(_))));
     let faults: [(Behaviour, &str); 8] = [
         (
             |_, _| "{\"error\": {\"desc\": \"disabled\"}}\n".into(),
@@ -211,18 +178,9 @@ fn a_faulty_agent_gives_an_error_and_keeps_no_file_open() {
             },
             "does not answer",
         ),
-        (
-            |_, usual| usual.replace("true", "false"),
-            "does not allow guest-file-open",
-        ),
-        (
-            |_, usual| usual.replace("guest-file-close", "other"),
-            "does not allow guest-file-close",
-        ),
-        (
-            |_, usual| usual.replace(MEMINFO, &"A".repeat(2 << 20)),
-            "too long",
-        ),
+        (|_, usual| usual.replace("true", "false"), "does not allow guest-file-open"),
+        (|_, usual| usual.replace("guest-file-close", "other"), "does not allow guest-file-close"),
+        (|_, usual| usual.replace(MEMINFO, &"A".repeat(2 << 20)), "too long"),
         (|_, usual| usual.replace(MEMINFO, "AAAA"), "lacks MemTotal"),
         (|_, usual| usual.replace("buf-b64", "\""), "protocol"),
     ];
@@ -240,10 +198,7 @@ fn a_faulty_agent_gives_an_error_and_keeps_no_file_open() {
 fn a_silent_agent_is_left_alone_and_its_late_answers_are_skipped() {
     let node = without_balloon();
     let (silent, known) = (Mock::start(&node, |_, _| String::new()), agents(&node));
-    assert_eq!(
-        [need(&known), need(&known)],
-        [const { Err(GuestAgentError::Silent) }; 2]
-    );
+    assert_eq!([need(&known), need(&known)], [const { Err(GuestAgentError::Silent) }; 2]);
     assert_eq!(silent.visits(), 1);
     drop(silent);
 
@@ -254,10 +209,7 @@ fn a_silent_agent_is_left_alone_and_its_late_answers_are_skipped() {
         usual.replace('ÿ', stale)
     });
     assert_eq!(need(&agents(&node)), Ok(NEED));
-    assert_eq!(
-        late.got("guest-file-close"),
-        [json!({"handle": 7}), json!({"handle": 1000})]
-    );
+    assert_eq!(late.got("guest-file-close"), [json!({"handle": 7}), json!({"handle": 1000})]);
 }
 
 #[test]
@@ -279,9 +231,7 @@ fn vcpus_are_brought_online_by_default_but_only_in_the_mode_auto() {
     assert!(mock.got("guest-get-vcpus").is_empty());
     reload("");
     let expected = json!({"vcpus": [{"logical-id": 1, "online": true}]});
-    eventually("the guest agent is asked", || {
-        mock.got("guest-set-vcpus").contains(&expected)
-    });
+    eventually("the guest agent is asked", || mock.got("guest-set-vcpus").contains(&expected));
     daemon.stop();
 }
 
@@ -290,9 +240,7 @@ fn proxmox_can_skip_each_answer_that_a_visit_leaves() {
     let node = without_balloon();
     let mock = Mock::start(&node, |_, usual| usual);
     assert_eq!(need(&agents(&node)), Ok(NEED));
-    eventually("the mock has noted all", || {
-        !mock.got("guest-file-close").is_empty()
-    });
+    eventually("the mock has noted all", || !mock.got("guest-file-close").is_empty());
     let requests = mock.requests.lock().unwrap();
     assert_eq!(requests.len(), 8);
     for pair in requests.chunks(2) {
@@ -314,11 +262,7 @@ fn a_late_answer_is_collected_and_its_file_is_closed() {
         let mut kept = Vec::new();
         for (client, stream) in listener.incoming().flatten().enumerate() {
             (&stream).write_all(&std::mem::take(&mut kept)).unwrap();
-            for (index, line) in BufReader::new(&stream)
-                .lines()
-                .map_while(Result::ok)
-                .enumerate()
-            {
+            for (index, line) in BufReader::new(&stream).lines().map_while(Result::ok).enumerate() {
                 let request: Value = serde_json::from_str(&line).unwrap();
                 let answer = Vec::from_iter(usual_answer(&request).chars().map(|c| c as u8));
                 if client == 0 && index >= 2 {

@@ -21,12 +21,7 @@ pub(crate) fn first_outcome(daemon: &Daemon, guest: u32, resource: &str) -> serd
 pub(crate) fn scale(node: &Node, guest: u32, resource: &str, limits: &str) {
     node.write_config(&format!("{QUICK}{GIVES_BACK}    {resource}: {limits}\n"));
     let daemon = node.daemon();
-    assert_eq!(
-        first_outcome(&daemon, guest, resource),
-        "applied",
-        "{}",
-        daemon.log()
-    );
+    assert_eq!(first_outcome(&daemon, guest, resource), "applied", "{}", daemon.log());
     daemon.stop();
 }
 
@@ -43,9 +38,7 @@ fn a_container_whose_device_is_missing_is_managed_scaled_and_released() {
     daemon.stop();
     node.agent(["release", "200", "--offline"]).succeeded();
     assert!(node.ct_conf(200).contains("memory: 2048\n"));
-    eventually("the kernel has the configured limit", || {
-        node.ct(200).memory_mib == 2048.0
-    });
+    eventually("the kernel has the configured limit", || node.ct(200).memory_mib == 2048.0);
 }
 
 #[test]
@@ -57,12 +50,7 @@ fn a_change_is_repeated_if_qemu_was_busy_after_qm_wrote_the_configuration() {
     );
     node.write_config(QUICK);
     let daemon = node.daemon();
-    assert_eq!(
-        first_outcome(&daemon, 101, "cpu"),
-        "applied",
-        "{}",
-        daemon.log()
-    );
+    assert_eq!(first_outcome(&daemon, 101, "cpu"), "applied", "{}", daemon.log());
     daemon.stop();
     assert!(!node.conf(101).contains("[PENDING]"), "{}", node.conf(101));
 }
@@ -99,10 +87,8 @@ fn a_release_keeps_a_cpu_limit_in_the_kernel_that_the_agent_never_set() {
 
 #[test]
 fn a_release_restores_the_cpu_limit_of_a_container_whose_configuration_was_not_written() {
-    let node = Node::with_containers([Ct::new(200)
-        .set("cores", 4)
-        .set("cpulimit", 2)
-        .uses(3.5, 1000.0)]);
+    let node =
+        Node::with_containers([Ct::new(200).set("cores", 4).set("cpulimit", 2).uses(3.5, 1000.0)]);
     let unchanged = node.ct_conf(200);
     scale(&node, 200, "cpu", "{max: 3}");
     node.write("etc/pve/nodes/pve1/lxc/200.conf", &unchanged);
@@ -113,19 +99,11 @@ fn a_release_restores_the_cpu_limit_of_a_container_whose_configuration_was_not_w
 #[test]
 fn a_release_warns_of_a_dimm_that_the_guest_gave_up_after_qm_had_ended() {
     let node = Node::with([Vm::new(101).memory(4096).balloon(4096).uses_memory(300.0)]);
-    scale(
-        &node,
-        101,
-        "memory",
-        "{min: 3584MiB, method: dimm, unplug: true}",
-    );
+    scale(&node, 101, "memory", "{min: 3584MiB, method: dimm, unplug: true}");
     node.set_conf(101, "memory", Some("4096"));
     let run = node.agent(["release", "101", "--offline"]);
     assert_eq!(run.code, Some(3), "{run:?}");
-    assert!(
-        run.stdout.contains("the VM has 3.5 GiB of memory"),
-        "{run:?}"
-    );
+    assert!(run.stdout.contains("the VM has 3.5 GiB of memory"), "{run:?}");
 }
 
 #[test]
@@ -148,9 +126,7 @@ fn a_dimm_that_left_qemu_but_not_the_configuration_is_a_partial_change() {
 fn a_stop_waits_while_qm_unplugs_many_dimms() {
     let node = Node::with([Vm::new(101).memory(12288).balloon(12288).uses_memory(300.0)]);
     node.speed(50.0);
-    node.write_config(&memory(
-        "{min: 2GiB, max: 2GiB, method: dimm, unplug: true}",
-    ));
+    node.write_config(&memory("{min: 2GiB, max: 2GiB, method: dimm, unplug: true}"));
     node.faults(
         "- {command: qm, args: set 101 --memory, times: 1, at: locked, do: delay, seconds: 21}\n",
     );

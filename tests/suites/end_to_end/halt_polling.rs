@@ -31,26 +31,14 @@ fn polling_neither_adds_nor_keeps_a_vcpu() {
 #[test]
 fn under_secure_boot_qemu_tells_the_polled_time() {
     let node = Node::with([polling(101)]);
-    node.write(
-        "sys/kernel/security/lockdown",
-        "none [integrity] confidentiality\n",
-    );
+    node.write("sys/kernel/security/lockdown", "none [integrity] confidentiality\n");
     let requests = node.monitor_requests(|| only_work_counts(&node));
-    assert!(
-        requests
-            .iter()
-            .any(|(_, request)| request["execute"] == "query-stats")
-    );
+    assert!(requests.iter().any(|(_, request)| request["execute"] == "query-stats"));
 }
 
 #[test]
 fn polling_causes_no_visits_and_starves_no_guest_in_the_report() {
-    let can_grow = |vm: Vm| {
-        vm.memory(8192)
-            .balloon(4096)
-            .set("shares", 0)
-            .uses_memory(2400.0)
-    };
+    let can_grow = |vm: Vm| vm.memory(8192).balloon(4096).set("shares", 0).uses_memory(2400.0);
     let unmanaged = polling(103).without_hotplug().cores(1).tags("");
     let busy = Vm::new(102).cores(1).cpu(1.0);
     let node = Node::with([can_grow(polling(101).cpu(0.0)), can_grow(busy), unmanaged]);
@@ -66,9 +54,7 @@ fn polling_causes_no_visits_and_starves_no_guest_in_the_report() {
         };
         visits(101) == 0 && visits(102) > 4
     });
-    let report = node
-        .agent(["report", "103", "--output-format", "json"])
-        .json();
+    let report = node.agent(["report", "103", "--output-format", "json"]).json();
     let need = report["guests"][0]["cpu"]["now"].as_f64();
     assert!(need.is_some_and(|need| need < 0.3), "{report}");
 }

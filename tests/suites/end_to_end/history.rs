@@ -1,10 +1,6 @@
 //! Tests of the samples: every reader can read them after the agent has ended.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -47,24 +43,10 @@ fn has_grown(state: &Value) -> bool {
 #[test]
 fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
     let node = after_a_scale_up();
-    let words = [
-        "history",
-        "--samples",
-        "101",
-        "--since",
-        "10m",
-        "--step",
-        "1m",
-    ];
-    let series = node
-        .agent(words.into_iter().chain(["--output-format", "json"]))
-        .succeeded()
-        .json();
-    let peaks = series["cpu"]["peak"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter_map(Value::as_f64);
+    let words = ["history", "--samples", "101", "--since", "10m", "--step", "1m"];
+    let series =
+        node.agent(words.into_iter().chain(["--output-format", "json"])).succeeded().json();
+    let peaks = series["cpu"]["peak"].as_array().unwrap().iter().filter_map(Value::as_f64);
     assert!(peaks.fold(0.0, f64::max) >= 3.0, "{series}");
     assert_eq!(series["memory"]["unit"], "MiB");
     let text = node.agent(words).succeeded().stdout;
@@ -73,10 +55,7 @@ fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
     assert!(text.contains("CPU need") && !rows.is_empty(), "{text}");
     assert!(!rows[0].contains('?'), "{text}");
     let trends = node.agent(["trends", "101"]).succeeded().stdout;
-    assert!(
-        trends.contains("unknown: this needs 14 days of data"),
-        "{trends}"
-    );
+    assert!(trends.contains("unknown: this needs 14 days of data"), "{trends}");
 
     // Two weeks with a peak in each hour. The agent's learned state for these weeks is lost.
     let quarter = clock::now().as_millis() / 900_000 * 900;
@@ -91,9 +70,7 @@ fn samples_last_changes_and_daily_peaks_outlive_the_agent() {
     node.write_config(&format!("{QUICK}    cpu: {{predict: true}}\n"));
 
     let again = node.daemon();
-    again.eventually("the agent has decided again", |state| {
-        state["agent"]["pid"] == again.pid()
-    });
+    again.eventually("the agent has decided again", |state| state["agent"]["pid"] == again.pid());
     again.eventually("the daily peaks are known", |state| {
         state["vms"][0]["cpu"]["peaks"].is_array()
     });
@@ -106,10 +83,7 @@ fn a_history_query_that_cannot_be_answered_fails_with_an_explanation() {
     let node = Node::with([Vm::new(101)]);
     let none = node.agent(["history", "--samples", "101"]);
     assert_eq!(none.code, Some(1));
-    assert!(
-        none.stderr.contains("history.db does not exist"),
-        "{none:?}"
-    );
+    assert!(none.stderr.contains("history.db does not exist"), "{none:?}");
     let node = after_a_scale_up();
     let message_of = |words: &[&str]| {
         let run = node.agent(words);
@@ -117,23 +91,9 @@ fn a_history_query_that_cannot_be_answered_fails_with_an_explanation() {
         run.stderr
     };
     let unknown = message_of(&["trends", "999"]);
-    assert!(
-        unknown.contains("there is no VM or container 999"),
-        "{unknown}"
-    );
-    let fine = message_of(&[
-        "history",
-        "--samples",
-        "101",
-        "--since",
-        "7d",
-        "--step",
-        "1m",
-    ]);
-    assert!(
-        fine.contains("1-minute values are kept for 2 days"),
-        "{fine}"
-    );
+    assert!(unknown.contains("there is no VM or container 999"), "{unknown}");
+    let fine = message_of(&["history", "--samples", "101", "--since", "7d", "--step", "1m"]);
+    assert!(fine.contains("1-minute values are kept for 2 days"), "{fine}");
     let long = message_of(&["history", "--samples", "101", "--since", "9999999999d"]);
     assert!(long.contains("more than 20000 steps"), "{long}");
     let odd = message_of(&["history", "--samples", "101", "--step", "90s"]);
@@ -160,9 +120,7 @@ fn another_program_may_read_the_database_while_the_agent_writes() {
     let dir = crate::support::Scratch::new();
     let path = dir.path().join("history.db");
     let mut process = Process::new(env!("CARGO_BIN_EXE_pve-sim"));
-    process
-        .args(["record", "--minute", "30000000", "--database"])
-        .arg(&path);
+    process.args(["record", "--minute", "30000000", "--database"]).arg(&path);
     let mut child = process.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut newest_after = |minutes: usize| -> rusqlite::Result<Option<i64>> {
@@ -255,9 +213,7 @@ fn kill_while_writing(times: u32) {
     let mut minute = 30_000_000;
     for turn in 0..times {
         let mut process = Process::new(env!("CARGO_BIN_EXE_pve-sim"));
-        process
-            .args(["record", "--minute", &minute.to_string(), "--database"])
-            .arg(&path);
+        process.args(["record", "--minute", &minute.to_string(), "--database"]).arg(&path);
         let mut child = process.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         // Each kill is at another point: in the first minutes, or when an hour or a day ends.
@@ -267,16 +223,13 @@ fn kill_while_writing(times: u32) {
         child.kill().unwrap();
         child.wait().unwrap();
         let db = Connection::open(&path).unwrap();
-        let found: String = db
-            .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
-            .unwrap();
+        let found: String = db.query_row("PRAGMA quick_check(1)", [], |row| row.get(0)).unwrap();
         assert_eq!(found, "ok", "after kill {turn}");
         // Every quarter of an hour that was closed is the sum of its minutes, as far as these are kept.
         let wrong = "SELECT count(*) FROM quarter q WHERE t >= (SELECT min(t) + 900 FROM minute) AND cpu <>
             (SELECT sum(cpu) FROM minute m WHERE m.guest = q.guest AND m.t >= q.t AND m.t < q.t + 900)";
-        let tables: i64 = db
-            .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
-            .unwrap();
+        let tables: i64 =
+            db.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).unwrap();
         if tables > 0 {
             let wrong: i64 = db.query_row(wrong, [], |row| row.get(0)).unwrap();
             assert_eq!(wrong, 0, "after kill {turn}");
@@ -285,10 +238,7 @@ fn kill_while_writing(times: u32) {
     let files = fs::read_dir(dir.path()).unwrap();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let names: Vec<String> = names.collect();
-    assert!(
-        names.iter().all(|name| !name.contains("damaged")),
-        "{names:?}"
-    );
+    assert!(names.iter().all(|name| !name.contains("damaged")), "{names:?}");
     println!("{times} kills");
 }
 
@@ -313,9 +263,7 @@ fn the_documented_query_answers_while_the_agent_writes() {
     let path = dir.path().join(FILE);
     let minute = clock::now().as_millis() / 60_000;
     let mut process = Process::new(env!("CARGO_BIN_EXE_pve-sim"));
-    process
-        .args(["record", "--minute", &minute.to_string(), "--database"])
-        .arg(&path);
+    process.args(["record", "--minute", &minute.to_string(), "--database"]).arg(&path);
     let mut writer = process.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(writer.stdout.take().unwrap()).lines();
     // A day and more: the query asks for whole days.

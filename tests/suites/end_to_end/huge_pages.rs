@@ -40,9 +40,7 @@ fn khugepaged_is_left_alone_until_the_agent_really_reclaims() {
 
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     let dry = node.daemon_with(["--dry-run"]);
-    eventually("the agent would reclaim", || {
-        dry.log().contains("would change")
-    });
+    eventually("the agent would reclaim", || dry.log().contains("would change"));
     dry.stop();
     assert_eq!(settings(&node), DEFAULTS);
 }
@@ -59,8 +57,7 @@ fn a_release_of_all_guests_restores_khugepaged_after_a_crash_and_offline() {
         assert_eq!(settings(&node), ["0\n"; 2]);
 
         let offline = is_offline.then_some("--offline");
-        node.agent(["release", "--all"].into_iter().chain(offline))
-            .succeeded();
+        node.agent(["release", "--all"].into_iter().chain(offline)).succeeded();
         assert_eq!(settings(&node), DEFAULTS);
     }
 }

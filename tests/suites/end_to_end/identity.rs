@@ -20,23 +20,18 @@ fn with_uids(node: Node) -> Node {
 fn recorded_guests(node: &Node) -> [u32; 2] {
     ["history.db", "ledger.db"].map(|file| {
         let db = Connection::open(node.path("var/lib/vm-autoscale").join(file)).unwrap();
-        db.query_row("SELECT count(*) FROM guest", [], |row| row.get(0))
-            .unwrap()
+        db.query_row("SELECT count(*) FROM guest", [], |row| row.get(0)).unwrap()
     })
 }
 
 /// Container 200 got a hint and a higher CPU limit. Then `edit` changed its configuration, and the agent ran again.
 fn edited_container(edit: impl Fn(&str) -> String) -> Node {
     let ct = Ct::new(200).set("cores", 4).set("cpulimit", 1);
-    let node = with_uids(Node::with_containers(
-        [ct.set("meta", format!("uid={UID}"))],
-    ));
+    let node = with_uids(Node::with_containers([ct.set("meta", format!("uid={UID}"))]));
     let daemon = node.daemon();
     decides(&daemon, 2);
     node.agent(["hint", "200", "--cpu", "3"]).succeeded();
-    eventually("it has grown", || {
-        guest_state(&daemon, 200)["cpu"]["outcome"] == "applied"
-    });
+    eventually("it has grown", || guest_state(&daemon, 200)["cpu"]["outcome"] == "applied");
     assert!(daemon.stop().success());
     let edited = edit(&node.ct_conf(200));
     assert_ne!(edited, node.ct_conf(200));
@@ -79,22 +74,15 @@ fn a_copy_with_the_same_number_and_hardware_address_is_another_guest() {
 #[test]
 fn a_uid_from_the_agents_own_write_is_no_edit_and_a_pending_one_waits_for_nothing() {
     let vm = Vm::new(101).cpu(3.0).set("meta", "ctime=7");
-    let node = with_uids(Node::with([
-        vm.section(&format!("[PENDING]\nmeta: uid={UID}\n"))
-    ]));
+    let node = with_uids(Node::with([vm.section(&format!("[PENDING]\nmeta: uid={UID}\n"))]));
     let daemon = node.daemon();
-    eventually("it has grown", || {
-        guest_state(&daemon, 101)["cpu"]["outcome"] == "applied"
-    });
+    eventually("it has grown", || guest_state(&daemon, 101)["cpu"]["outcome"] == "applied");
     decides(&daemon, 3);
     let config = VmConfig::parse(&node.conf(101));
     assert!(config.uid.as_ref().is_some_and(|uid| uid != UID) && node.conf(101).contains(UID));
     assert_eq!((config.created, config.pending.len()), (Some(7), 0));
     let events = node.agent(["history", "101"]).succeeded().stdout;
-    assert!(
-        !events.contains("by hand") && !events.contains("power cycle"),
-        "{events}"
-    );
+    assert!(!events.contains("by hand") && !events.contains("power cycle"), "{events}");
     assert!(daemon.stop().success());
     assert_eq!(recorded_guests(&node), [1, 1]);
 

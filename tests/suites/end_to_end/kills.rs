@@ -35,13 +35,7 @@ fn container() -> Ct {
 
 /// One VM of each kind of configuration that the agent changes.
 fn kinds() -> Vec<Vm> {
-    let vm = |id| {
-        Vm::new(id)
-            .cores(8)
-            .memory(8192)
-            .cpu(0.5)
-            .uses_memory(700.0)
-    };
+    let vm = |id| Vm::new(id).cores(8).memory(8192).cpu(0.5).uses_memory(700.0);
     vec![
         vm(101).vcpus(2),
         vm(102).without("vcpus"),
@@ -66,11 +60,7 @@ pub(crate) fn lines(config: &str) -> BTreeSet<String> {
         let tags: Vec<&str> = tags.collect();
         (!tags.is_empty()).then(|| format!("tags: {}", tags.join(";")))
     };
-    config
-        .lines()
-        .filter(|line| !line.is_empty())
-        .filter_map(without_opt_in)
-        .collect()
+    config.lines().filter(|line| !line.is_empty()).filter_map(without_opt_in).collect()
 }
 
 /// The lines of the configuration of a VM or of the container.
@@ -84,23 +74,16 @@ fn configuration(node: &Node, id: u32) -> BTreeSet<String> {
 /// Releases every VM, and checks that each is as its owner left it.
 pub(crate) fn all_is_as_it_was(node: &Node, before: &BTreeMap<u32, BTreeSet<String>>) {
     let daemon = node.daemon();
-    daemon.eventually("the agent decides", |state| {
-        state["agent"]["pid"] == daemon.pid()
-    });
+    daemon.eventually("the agent decides", |state| state["agent"]["pid"] == daemon.pid());
     for vm in before.keys() {
         let run = node.agent(["release".to_owned(), vm.to_string()]);
         // An agent that was killed can have released it already.
         let is_released = run.stderr.contains("is not managed");
-        assert!(
-            is_released || matches!(run.code, Some(0 | 3)),
-            "VM {vm}: {run:?}"
-        );
+        assert!(is_released || matches!(run.code, Some(0 | 3)), "VM {vm}: {run:?}");
     }
     for (vm, lines) in before {
         let what = format!("VM {vm} is released");
-        eventually_within(Duration::from_secs(120), &what, || {
-            configuration(node, *vm) == *lines
-        });
+        eventually_within(Duration::from_secs(120), &what, || configuration(node, *vm) == *lines);
         let facts = format!("etc/pve/vm-autoscale/vms/{vm}.json");
         eventually("nothing is kept of it", || !node.path(&facts).exists());
     }
@@ -153,9 +136,7 @@ fn killed_on_one_node(kills: u64, seed: u64) -> usize {
             // VM 106 fits its configured balloon, which only the agent moves: a release takes no
             // memory that the guest needs.
             let memory = 500.0 + dice.u64(..4000) as f64;
-            node.set_load(*vm, |load| {
-                (load.cpu, load.memory_mib) = (cpu.into(), memory.into())
-            });
+            node.set_load(*vm, |load| (load.cpu, load.memory_mib) = (cpu.into(), memory.into()));
         }
         let cpu = dice.u64(..40) as f64 / 10.0;
         node.load_ct(CONTAINER, |load| load.cpu = cpu.into());
@@ -200,18 +181,12 @@ fn killed_at_any_instant(nodes: u64, kills: u64) {
         nodes.into_iter().map(|node| node.join().unwrap()).sum()
     });
     println!("{killed} kills during {changes} changes");
-    assert!(
-        changes as u64 >= killed / 2,
-        "only {changes} changes were under way"
-    );
+    assert!(changes as u64 >= killed / 2, "only {changes} changes were under way");
 }
 
 /// PVE keeps the case and the order of tags only where the datacenter says so.
 fn keep_tags(node: &Node) {
-    node.write(
-        "etc/pve/datacenter.cfg",
-        "tag-style: case-sensitive=1,ordering=config\n",
-    );
+    node.write("etc/pve/datacenter.cfg", "tag-style: case-sensitive=1,ordering=config\n");
 }
 
 fn configurations(node: &Node) -> BTreeMap<u32, BTreeSet<String>> {
@@ -252,14 +227,10 @@ const STEPS: [(&str, &str); 6] = [
 fn killed_at_each_step_of_a_change_the_agent_loses_no_baseline() {
     for both_die in [false, true] {
         let vms = (101..).zip(STEPS);
-        let busy = vms
-            .clone()
-            .map(|(id, _)| Vm::new(id).cores(8).vcpus(2).cpu(3.5));
+        let busy = vms.clone().map(|(id, _)| Vm::new(id).cores(8).vcpus(2).cpu(3.5));
         let node = Node::shaped(|scenario| scenario.node.cpus = 64, busy);
-        let before: BTreeMap<u32, BTreeSet<String>> = vms
-            .clone()
-            .map(|(id, _)| (id, lines(&node.conf(id))))
-            .collect();
+        let before: BTreeMap<u32, BTreeSet<String>> =
+            vms.clone().map(|(id, _)| (id, lines(&node.conf(id)))).collect();
         node.write_config(RESTLESS);
         let mut rules = String::new();
         for (id, (at, _)) in vms.clone() {
@@ -290,9 +261,7 @@ fn killed_at_each_step_of_a_change_the_agent_loses_no_baseline() {
         let text = node.fired();
         for (id, (at, when)) in vms {
             assert!(text.contains(&format!("set {id} ")), "{at}, {when}: {text}");
-            eventually("nothing waits for a power cycle", || {
-                !node.conf(id).contains("[PENDING]")
-            });
+            eventually("nothing waits for a power cycle", || !node.conf(id).contains("[PENDING]"));
         }
         daemon.crash();
         all_is_as_it_was(&node, &before);
@@ -381,17 +350,13 @@ fn killed_at_each_step_of_the_other_commands_the_agent_loses_no_baseline() {
     );
     let mut daemon = node.daemon();
     restarted_until_all_are_hit(&node, &mut daemon, &ids, || {});
-    eventually("all have more", || {
-        ids.iter().all(|id| configuration(&node, *id) != before[id])
-    });
+    eventually("all have more", || ids.iter().all(|id| configuration(&node, *id) != before[id]));
 
     // A release restores `balloon`, and sets the tags that remain.
     std::fs::remove_file(node.path("var/lib/pve-sim/faults.log")).unwrap();
     node.faults(&(dies_at_each_step(101, "--balloon") + &dies_at_each_step(105, "--tags")));
     restarted_until_all_are_hit(&node, &mut daemon, &ids[..8], || {
-        let left = ids
-            .iter()
-            .find(|id| configuration(&node, **id) != before[id]);
+        let left = ids.iter().find(|id| configuration(&node, **id) != before[id]);
         if let Some(id) = left {
             node.agent(["release".to_owned(), id.to_string()]);
         }

@@ -28,12 +28,7 @@ fn now() -> i64 {
 /// A time zone in which the day ends in `seconds`.
 fn zone_whose_day_ends_in(seconds: i64) -> String {
     let behind = (now() / 1000 + seconds).rem_euclid(86_400);
-    format!(
-        "DAY+{}:{:02}:{:02}",
-        behind / 3600,
-        behind / 60 % 60,
-        behind % 60
-    )
+    format!("DAY+{}:{:02}:{:02}", behind / 3600, behind / 60 % 60, behind % 60)
 }
 
 /// The reason code for the CPU of the first VM.
@@ -90,17 +85,11 @@ fn a_long_dry_run_follows_the_ledger() {
 fn a_used_up_budget_stops_growth_until_the_next_day() {
     let node = with_used_up_budget();
     let daemon = node.daemon_in(&zone_whose_day_ends_in(60));
-    eventually("the budget stops growth", || {
-        code(&daemon) == "budget_used_up"
-    });
+    eventually("the budget stops growth", || code(&daemon) == "budget_used_up");
     // In a second in which the VM does not seem saturated, the commands do not mention the budget.
-    for (command, text) in [
-        (
-            "explain 101",
-            "the budget of 1 core-hour per day is used up",
-        ),
-        ("status", "budget"),
-    ] {
+    for (command, text) in
+        [("explain 101", "the budget of 1 core-hour per day is used up"), ("status", "budget")]
+    {
         eventually(&format!("{command} shows it"), || {
             node.agent(command.split(' ')).stdout.contains(text)
         });
@@ -123,9 +112,7 @@ fn a_budget_includes_the_usage_of_the_vm_on_another_node() {
     node.write(path, &report.to_string());
     node.write_config(&format!("{QUICK}    budget: {{cpu: {{per_day: 1}}}}\n"));
     let daemon = node.daemon();
-    eventually("the budget stops growth", || {
-        code(&daemon) == "budget_used_up"
-    });
+    eventually("the budget stops growth", || code(&daemon) == "budget_used_up");
     assert_eq!(node.vm(101).vcpus, 1);
 }
 
@@ -134,9 +121,7 @@ fn the_time_after_a_kill_is_shown_and_not_charged() {
     crate::support::avoid_end_of_month();
     let node = Node::with([Vm::new(101).name("web").cores(4).vcpus(2).cpu(0.5)]);
     let prices = "ledger: {currency: EUR, prices: {default: {2020-01-01: {core_hour: 3600}}}}\n";
-    node.write_config(&format!(
-        "{prices}profiles: {{default: {{mode: observe}}}}\n"
-    ));
+    node.write_config(&format!("{prices}profiles: {{default: {{mode: observe}}}}\n"));
     let daemon = node.daemon();
     // One each second: more than three seconds lie between the first and the last.
     decides(&daemon, 5);
@@ -145,24 +130,17 @@ fn the_time_after_a_kill_is_shown_and_not_charged() {
     assert!(daemon.stop().success());
     let daemon = node.daemon();
     eventually("the second agent has seen the VM", || {
-        daemon
-            .state()
-            .is_some_and(|state| state["agent"]["pid"] == daemon.pid())
+        daemon.state().is_some_and(|state| state["agent"]["pid"] == daemon.pid())
     });
     daemon.crash();
     pause(Duration::from_secs(4));
     let daemon = node.daemon();
     eventually("the third agent has seen the VM", || {
-        daemon
-            .state()
-            .is_some_and(|state| state["agent"]["pid"] == daemon.pid())
+        daemon.state().is_some_and(|state| state["agent"]["pid"] == daemon.pid())
     });
     assert!(daemon.stop().success());
 
-    let ledger = node
-        .agent(["ledger", "--output-format", "json"])
-        .succeeded()
-        .json();
+    let ledger = node.agent(["ledger", "--output-format", "json"]).succeeded().json();
     let line = &ledger["lines"][0];
     let number = |of: &str| line[of].as_f64().unwrap();
     // The VM always has two cores, so each second costs 2 EUR.
@@ -174,21 +152,12 @@ fn the_time_after_a_kill_is_shown_and_not_charged() {
     assert!((cost - used).abs() < 0.01, "{ledger}");
     let csv = node.agent(["ledger", "101", "--csv"]).succeeded().stdout;
     let mut lines = csv.lines();
-    assert!(
-        lines
-            .next()
-            .unwrap()
-            .starts_with("node,vmid,name,plan,from,to,core_hours"),
-        "{csv}"
-    );
+    assert!(lines.next().unwrap().starts_with("node,vmid,name,plan,from,to,core_hours"), "{csv}");
     assert!(lines.next().unwrap().contains(",101,web,default,"), "{csv}");
     let text = node.agent(["ledger", "101"]).succeeded().stdout;
     assert!(text.contains("nightly build"), "{text}");
     let text = node.agent(["ledger"]).succeeded().stdout;
-    assert!(
-        text.contains("COST (EUR)") && text.contains("101 web"),
-        "{text}"
-    );
+    assert!(text.contains("COST (EUR)") && text.contains("101 web"), "{text}");
 }
 
 /// Runs the agent for some decisions, calls `between`, and lets it write its ledger after some more.
@@ -209,23 +178,13 @@ fn the_bill_of_a_cluster_joins_a_guest_and_shows_a_removed_tag_and_a_missing_nod
     let shape = |scenario: &mut Scenario| {
         scenario.node.cluster = Some("lab".into());
         for (name, online) in [("pve2", true), ("pve3", false)] {
-            scenario.others.insert(
-                name.into(),
-                OtherSpec {
-                    online,
-                    ..OtherSpec::default()
-                },
-            );
+            scenario.others.insert(name.into(), OtherSpec { online, ..OtherSpec::default() });
             scenario.elsewhere.entry(name.into()).or_default();
         }
     };
     let node = Node::shaped(
         shape,
-        [
-            guest(),
-            Vm::new(102).tags("lab"),
-            Vm::new(103).tags("off").stopped(),
-        ],
+        [guest(), Vm::new(102).tags("lab"), Vm::new(103).tags("off").stopped()],
     );
     record(&other, || {});
     record(&node, || node.set_conf(101, "tags", Some("shop")));
@@ -241,61 +200,33 @@ fn the_bill_of_a_cluster_joins_a_guest_and_shows_a_removed_tag_and_a_missing_nod
     let run =
         |more: &str| node.agent(format!("ledger --cluster --by tag {more}").split_whitespace());
     let bill = run("--output-format json").json();
-    let [lab, shop] = &bill["customers"].as_array().unwrap()[..] else {
-        panic!("{bill}")
-    };
-    assert!(
-        lab["seconds"] == 0 && lab["unmanaged"].as_u64() > Some(0),
-        "{bill}"
-    );
+    let [lab, shop] = &bill["customers"].as_array().unwrap()[..] else { panic!("{bill}") };
+    assert!(lab["seconds"] == 0 && lab["unmanaged"].as_u64() > Some(0), "{bill}");
     assert_eq!(shop["guests"][0]["nodes"], json!(["pve1", "pve2"]));
     assert_eq!(shop["core_seconds"], bill["total"]["core_seconds"]);
-    assert!(
-        bill["notes"]
-            .to_string()
-            .contains("without being managed: VM 101."),
-        "{bill}"
-    );
+    assert!(bill["notes"].to_string().contains("without being managed: VM 101."), "{bill}");
     for form in ["", "--csv", "--month last"] {
         let run = run(form);
-        assert!(
-            run.code == Some(3) && run.stdout.contains("it lacks node pve3"),
-            "{run:?}"
-        );
-        assert_eq!(
-            run.stdout.contains("shop"),
-            form != "--month last",
-            "{run:?}"
-        );
+        assert!(run.code == Some(3) && run.stdout.contains("it lacks node pve3"), "{run:?}");
+        assert_eq!(run.stdout.contains("shop"), form != "--month last", "{run:?}");
     }
 }
 
 #[test]
 fn a_backup_of_a_running_agent_restores_a_damaged_ledger() {
     let node = Node::with([Vm::new(101)]);
-    let (file, copy) = (
-        node.path("var/lib/vm-autoscale/ledger.db"),
-        node.path("backup.db"),
-    );
+    let (file, copy) = (node.path("var/lib/vm-autoscale/ledger.db"), node.path("backup.db"));
     record(&node, || {
         charge_two_core_hours(&node, now() - 5000);
-        database(&node)
-            .execute("UPDATE origin SET t = t - ?1", [HOUR])
-            .unwrap();
-        let back_up = || {
-            node.agent(["ledger", "--backup", copy.to_str().unwrap()])
-                .code
-        };
+        database(&node).execute("UPDATE origin SET t = t - ?1", [HOUR]).unwrap();
+        let back_up = || node.agent(["ledger", "--backup", copy.to_str().unwrap()]).code;
         assert_eq!([back_up(), back_up()], [Some(0), Some(1)]);
     });
     let bill = || node.agent(["ledger", "--output-format", "json"]);
     fs::write(&file, [7; 4096]).unwrap();
     record(&node, || {});
     let damaged = bill();
-    assert!(
-        damaged.code == Some(3) && damaged.stdout.contains("was damaged"),
-        "{damaged:?}"
-    );
+    assert!(damaged.code == Some(3) && damaged.stdout.contains("was damaged"), "{damaged:?}");
 
     for log in ["db-wal", "db-shm"] {
         fs::remove_file(file.with_extension(log)).ok();

@@ -1,10 +1,6 @@
 //! The real binary on a simulated node, as a process beside `qm`, `pvesh` and QEMUs that are processes too.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod agent;
 mod any_node;

@@ -16,12 +16,7 @@ use crate::support::scenario::{Curve, Ramp};
 use crate::support::{self, Daemon, Node, Vm, eventually};
 
 /// The commands that build, install or test the program. `tests/suites/package` and `tests/suites/real_guests` cover them.
-const INSTALLATION: [&str; 4] = [
-    "apt ",
-    "cargo ",
-    "debian/",
-    "vm-autoscale doctor --self-test",
-];
+const INSTALLATION: [&str; 4] = ["apt ", "cargo ", "debian/", "vm-autoscale doctor --self-test"];
 /// The exit code 3 means that a command worked, and found something that needs attention.
 const CHECK: &str = "case $? in 0|3) ;; *) echo FAILED; exit;; esac";
 const FINISHED: &str = "All commands worked.";
@@ -35,10 +30,7 @@ fn read_page(path: &str) -> String {
     let mut sections = page.split("\n## ");
     match heading {
         "" => page.clone(),
-        _ => sections
-            .find(|it| it.starts_with(heading))
-            .unwrap()
-            .to_owned(),
+        _ => sections.find(|it| it.starts_with(heading)).unwrap().to_owned(),
     }
 }
 
@@ -123,11 +115,7 @@ fn follow(path: &str, options: &[&str], steps: &[(&str, &str)]) -> Followed {
     let screen = read("output");
     println!("{screen}");
     assert!(screen.contains(FINISHED), "the last command above failed");
-    Followed {
-        screen,
-        events: read("events"),
-        guests: read("guests"),
-    }
+    Followed { screen, events: read("events"), guests: read("guests") }
 }
 
 #[test]
@@ -172,11 +160,7 @@ fn the_task_of_overcommitting_shows_the_safe_limit() {
     // The node is far from full until another VM starts.
     let has_limit = "qm set 124 --memory 32768; qm start 124
         await 'vm-autoscale status | grep \"safe up to 1.10\"'";
-    follow(
-        "docs/overcommit.md",
-        &[],
-        &[("vm-autoscale status", has_limit)],
-    );
+    follow("docs/overcommit.md", &[], &[("vm-autoscale status", has_limit)]);
 }
 
 #[test]
@@ -224,10 +208,7 @@ fn has_line(output: &str, line: &str) -> bool {
 
 /// A Linux VM as Proxmox VE creates it.
 fn plain_vm(memory_mib: u64) -> Vm {
-    let vm = Vm::new(101)
-        .name("web")
-        .without_hotplug()
-        .without("balloon");
+    let vm = Vm::new(101).name("web").without_hotplug().without("balloon");
     vm.cores(2).memory(memory_mib).cpu(0.1).uses_memory(500.0)
 }
 
@@ -241,18 +222,13 @@ fn gotify() -> (String, Receiver<String>) {
             let mut stream = BufReader::new(stream.unwrap());
             let lines = (&mut stream).lines().map(Result::unwrap);
             let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-            let length = head
-                .iter()
-                .find_map(|line| line.strip_prefix("content-length: "));
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
             let mut request = head.join("\n");
             let mut body = (&mut stream).take(length.unwrap().parse().unwrap());
             body.read_to_string(&mut request).unwrap();
             let message = r#"{"id":1,"appid":1,"message":"","date":"2027-01-01T00:00:00Z"}"#;
             let status = "HTTP/1.1 200 OK\r\nconnection: close";
-            let answer = format!(
-                "{status}\r\ncontent-length: {}\r\n\r\n{message}",
-                message.len()
-            );
+            let answer = format!("{status}\r\ncontent-length: {}\r\n\r\n{message}", message.len());
             stream.get_mut().write_all(answer.as_bytes()).unwrap();
             if sender.send(request).is_err() {
                 return;
@@ -292,15 +268,8 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     node.await_test_of_virtio_mem();
 
     // A faster rise would get its memory before the threshold.
-    let rise = Ramp {
-        from: 500.0,
-        to: 3300.0,
-        over_s: 60.0,
-        after_s: 0.0,
-    };
-    node.set_load(101, |load| {
-        (load.cpu, load.memory_mib) = (7.5.into(), Curve::Ramp(rise))
-    });
+    let rise = Ramp { from: 500.0, to: 3300.0, over_s: 60.0, after_s: 0.0 };
+    node.set_load(101, |load| (load.cpu, load.memory_mib) = (7.5.into(), Curve::Ramp(rise)));
     eventually("the VM grows", || {
         let vm = node.vm(101);
         vm.vcpus == 8 && vm.plugged_mib > 400
@@ -314,9 +283,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
 
     node.write_config(&(config + NO_WAITING));
     daemon.signal(Signal::SIGHUP);
-    node.set_load(101, |load| {
-        (load.cpu, load.memory_mib) = (0.1.into(), 50.0.into())
-    });
+    node.set_load(101, |load| (load.cpu, load.memory_mib) = (0.1.into(), 50.0.into()));
     eventually("the VM shrinks", || {
         let vm = node.vm(101);
         vm.vcpus == 2 && vm.balloon_mib < 4096
@@ -327,10 +294,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     run(&node, &daemon, undo);
     node.qm(["reboot", "101"]).succeeded();
     let conf = node.conf(101);
-    assert!(
-        conf.contains("cores: 2\n") && !conf.contains("args:"),
-        "{conf}"
-    );
+    assert!(conf.contains("cores: 2\n") && !conf.contains("args:"), "{conf}");
 }
 
 #[test]
@@ -344,15 +308,11 @@ fn the_task_about_a_slow_vm_finds_reclaimed_memory_and_returns_it() {
     node.write_config("profiles: {default: {watch_first: 0s}}\n");
     let daemon = node.daemon();
     eventually("memory is reclaimed", || node.vm(101).balloon_mib < 8000);
-    eventually("the history has the change", || {
-        run(&node, &daemon, history).contains('→')
-    });
+    eventually("the history has the change", || run(&node, &daemon, history).contains('→'));
     eventually("`explain` says what the page quotes", || {
         let output = run(&node, &daemon, explain);
         println!("{output}");
-        blocks_in(&page, "text")[0]
-            .lines()
-            .all(|line| has_line(&output, line))
+        blocks_in(&page, "text")[0].lines().all(|line| has_line(&output, line))
     });
     node.qm(["stop", "102"]).succeeded();
     run(&node, &daemon, release);

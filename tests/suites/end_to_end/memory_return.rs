@@ -59,9 +59,7 @@ fn reduced(vm: Vm) -> (Node, Daemon) {
 fn rise(node: &Node) {
     while node.vm(101).balloon_mib < 3300 {
         let has = node.vm(101).balloon_mib;
-        node.set_load(101, |load| {
-            load.memory_mib = Curve::Constant(has as f64 - 600.0)
-        });
+        node.set_load(101, |load| load.memory_mib = Curve::Constant(has as f64 - 600.0));
         eventually("the VM grows", || node.vm(101).balloon_mib > has + 100);
     }
     assert_eq!(node.vm(101).oom_kills, 0);
@@ -69,17 +67,12 @@ fn rise(node: &Node) {
 
 /// Checks that the file gets the size of the VM, that nothing counts as an edit, and that a release restores `configured`.
 fn catches_up(node: &Node, daemon: Daemon, configured: &Vm) {
-    eventually("the file has the size", || {
-        in_file(node) == Some(node.vm(101).balloon_mib)
-    });
+    eventually("the file has the size", || in_file(node) == Some(node.vm(101).balloon_mib));
     node.agent(["release", "101"]).succeeded();
     assert_eq!(node.conf(101), configured.clone().tags("").config());
     eventually("the VM has its size", || node.vm(101).balloon_mib == OWN);
     let log = daemon.log();
-    assert!(
-        !log.contains("by hand") && !log.contains("ran out of memory"),
-        "{log}"
-    );
+    assert!(!log.contains("by hand") && !log.contains("ran out of memory"), "{log}");
     assert!(daemon.stop().success());
 }
 
@@ -109,9 +102,7 @@ fn a_vm_gets_its_memory_back_without_quorum_while_its_release_waits() {
     rise(&node);
     assert_eq!(in_file(&node), None);
     node.control(&Command::Quorum { quorate: true });
-    eventually("the release ends", || {
-        node.conf(101) == ordinary().tags("").config()
-    });
+    eventually("the release ends", || node.conf(101) == ordinary().tags("").config());
     eventually("the VM has its size", || node.vm(101).balloon_mib == OWN);
 }
 
@@ -140,9 +131,7 @@ fn a_vm_gets_its_memory_back_while_etc_pve_hangs() {
     for pipe in [pause, node.path("etc/pve/ha/resources.cfg")] {
         mkfifo(&pipe, Mode::S_IRWXU).unwrap();
     }
-    daemon.eventually("/etc/pve is silent", |state| {
-        state["quorate"]["value"].is_null()
-    });
+    daemon.eventually("/etc/pve is silent", |state| state["quorate"]["value"].is_null());
     rise(&node);
     assert_eq!(in_file(&node), Some(1536));
     daemon.crash();
@@ -158,14 +147,11 @@ fn a_slow_qm_neither_delays_returning_memory_nor_takes_it_back() {
     node.agent(["hint", "101", "--memory", "3GiB"]).succeeded();
     // The first command would set the size of the first return of memory, so it has ended, and a later one has started.
     let size = |command: &[String]| command[4].parse::<u64>().unwrap();
-    eventually("the next command runs", || {
-        size(&node.commands().pop().unwrap()) > size(&first)
-    });
+    eventually("the next command runs", || size(&node.commands().pop().unwrap()) > size(&first));
     assert!(node.vm(101).balloon_mib >= 3072);
     node.faults("");
     daemon.kill_commands();
-    node.agent(["hint", "101", "--memory", "3584MiB"])
-        .succeeded();
+    node.agent(["hint", "101", "--memory", "3584MiB"]).succeeded();
     catches_up(&node, daemon, &prepared());
 }
 
@@ -194,9 +180,7 @@ fn a_container_gets_its_memory_back_during_a_backup() {
     eventually("the container grows", || limit() > 880);
     assert_eq!(option(&node.ct_conf(200), "memory"), Some(832));
     node.pct(["unlock", "200"]).succeeded();
-    eventually("the file has the size", || {
-        option(&node.ct_conf(200), "memory") == Some(limit())
-    });
+    eventually("the file has the size", || option(&node.ct_conf(200), "memory") == Some(limit()));
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 }
 
@@ -204,10 +188,7 @@ fn a_container_gets_its_memory_back_during_a_backup() {
 fn a_pause_names_the_guests_below_their_size_and_returns_memory_to_one_that_runs_out() {
     let (node, _daemon) = reduced(ordinary());
     let paused = node.agent(["pause"]).succeeded().stdout;
-    assert!(
-        paused.contains("VM 101 (vm101) has 1.5 GiB of its 4 GiB"),
-        "{paused}"
-    );
+    assert!(paused.contains("VM 101 (vm101) has 1.5 GiB of its 4 GiB"), "{paused}");
     assert!(paused.contains("gets its configured size back"), "{paused}");
     rise(&node);
     assert_eq!(in_file(&node), None);
@@ -215,10 +196,8 @@ fn a_pause_names_the_guests_below_their_size_and_returns_memory_to_one_that_runs
 
 #[test]
 fn the_configuration_is_checked_after_an_edit_and_not_before_a_scale_up() {
-    let node = Node::with([
-        Vm::new(101).balloon(OWN),
-        Vm::new(102).without_hotplug().without("balloon"),
-    ]);
+    let node =
+        Node::with([Vm::new(101).balloon(OWN), Vm::new(102).without_hotplug().without("balloon")]);
     node.write_config(QUICK);
     let _daemon = node.daemon();
     let commands = || Vec::from_iter(node.commands().iter().map(|it| it[1..3].join(" ")));

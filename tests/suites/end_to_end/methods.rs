@@ -10,34 +10,21 @@ use support::{Daemon, MORE_MEMORY, Node, QUICK, Vm, eventually};
 fn resource_state(daemon: &Daemon, vm: u32, resource: &str) -> Value {
     let state = daemon.state().unwrap_or_default();
     let vms = state["vms"].as_array().cloned().unwrap_or_default();
-    vms.into_iter()
-        .find(|v| v["vmid"] == vm)
-        .map_or(Value::Null, |v| v[resource].clone())
+    vms.into_iter().find(|v| v["vmid"] == vm).map_or(Value::Null, |v| v[resource].clone())
 }
 
 fn code(daemon: &Daemon, vm: u32, resource: &str) -> String {
     let state = resource_state(daemon, vm, resource);
-    state["reason"]["code"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned()
+    state["reason"]["code"].as_str().unwrap_or_default().to_owned()
 }
 
 fn why(daemon: &Daemon, vm: u32, resource: &str) -> String {
-    resource_state(daemon, vm, resource)["why"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned()
+    resource_state(daemon, vm, resource)["why"].as_str().unwrap_or_default().to_owned()
 }
 
 /// Memory use that rises from `from` to `to` MiB.
 fn rise(from: f64, to: f64, over_s: f64) -> Curve {
-    Curve::Ramp(Ramp {
-        from,
-        to,
-        over_s,
-        after_s: 0.0,
-    })
+    Curve::Ramp(Ramp { from, to, over_s, after_s: 0.0 })
 }
 
 #[test]
@@ -48,14 +35,9 @@ fn dimms_end_where_vhost_does_and_prepare_names_the_remedy() {
     };
     let node = Node::shaped(
         |scenario| scenario.node.memory_mib = 256 * 1024,
-        [
-            vm(101, 39_936).uses_memory(38_500.0),
-            vm(102, 65_536).without_hotplug().stopped(),
-        ],
+        [vm(101, 39_936).uses_memory(38_500.0), vm(102, 65_536).without_hotplug().stopped()],
     );
-    node.write_config(&format!(
-        "{QUICK}    memory: {{max: 96GiB, method: dimm}}\n"
-    ));
+    node.write_config(&format!("{QUICK}    memory: {{max: 96GiB, method: dimm}}\n"));
     let _daemon = node.daemon();
     eventually("VM 101 has 41 GiB", || node.vm(101).memory_mib == 41_984);
     eventually("that is its limit", || {
@@ -77,15 +59,11 @@ fn dimms_end_where_vhost_does_and_prepare_names_the_remedy() {
 #[test]
 fn a_vm_that_needs_more_than_the_largest_cpu_limit_loses_its_limit() {
     let vm = Vm::new(101).cores(240).without("vcpus").without_hotplug();
-    let node = Node::shaped(
-        |scenario| scenario.node.cpus = 384,
-        [vm.set("cpulimit", 100).cpu(190.0)],
-    );
+    let node =
+        Node::shaped(|scenario| scenario.node.cpus = 384, [vm.set("cpulimit", 100).cpu(190.0)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the limit is removed", || {
-        !node.conf(101).contains("\ncpulimit: ")
-    });
+    eventually("the limit is removed", || !node.conf(101).contains("\ncpulimit: "));
     support::history_says(&node, 101, "cpulimit");
     daemon.stop();
     let history = node.agent(["history", "101"]).stdout;
@@ -103,15 +81,12 @@ fn memory_beyond_the_balloon_comes_in_dimms() {
     eventually("VM 102 has more", || node.vm(102).memory_mib > 2048);
     node.set_load(101, |load| load.memory_mib = rise(900.0, 3500.0, 60.0));
     eventually("DIMMs were plugged", || node.vm(101).memory_mib >= 4096);
-    eventually("the guest has free memory", || {
-        node.vm(101).available_mib > 300.0
-    });
+    eventually("the guest has free memory", || node.vm(101).available_mib > 300.0);
     let vm = node.vm(101);
     assert_eq!(vm.oom_kills, 0);
     assert_eq!(vm.memory_mib % 512, 0, "a size of the ladder");
     eventually("the configuration says what QEMU has", || {
-        node.conf(101)
-            .contains(&format!("memory: {}", node.vm(101).memory_mib))
+        node.conf(101).contains(&format!("memory: {}", node.vm(101).memory_mib))
     });
     daemon.stop();
     // A release restores the memory of a stopped VM. A running one gets it with its next power cycle.
@@ -119,11 +94,7 @@ fn memory_beyond_the_balloon_comes_in_dimms() {
     let released = node.agent(["release", "--all", "--offline"]).stdout;
     assert!(node.conf(102).contains("memory: 2048\n"), "{released}");
     assert!(node.vm(101).memory_mib >= 4096, "{released}");
-    assert!(
-        node.conf(101).ends_with("[PENDING]\nmemory: 2048\n"),
-        "{}",
-        node.conf(101)
-    );
+    assert!(node.conf(101).ends_with("[PENDING]\nmemory: 2048\n"), "{}", node.conf(101));
     let line = "(it was 2 GiB) until the next power cycle";
     assert!(released.contains(line), "{released}");
     let warns = |vm| released.contains(&format!("to prevent that: qm set {vm} --delete balloon"));
@@ -155,9 +126,7 @@ fn a_guest_whose_program_is_killed_between_two_readings_grows() {
     });
     node.set_load(101, |load| load.memory_mib = Curve::Constant(4500.0));
     daemon.says("as when the guest's OOM killer ends a process");
-    eventually("the guest has free memory for the program", || {
-        node.vm(101).memory_mib >= 6144
-    });
+    eventually("the guest has free memory for the program", || node.vm(101).memory_mib >= 6144);
     assert_eq!(node.vm(101).oom_kills, 1);
     daemon.stop();
 }
@@ -165,11 +134,7 @@ fn a_guest_whose_program_is_killed_between_two_readings_grows() {
 /// PVE 8 has QEMU 9 and earlier, PVE 9 has QEMU 10. The guest's kernel decides which pressure events it reports.
 #[test]
 fn guests_of_pve_8_and_pve_9_grow_alike() {
-    for statistics in [
-        Statistics::OldQemu,
-        Statistics::NewQemu,
-        Statistics::NewQemuNewKernel,
-    ] {
+    for statistics in [Statistics::OldQemu, Statistics::NewQemu, Statistics::NewQemuNewKernel] {
         let vm = Vm::new(101)
             .cores(4)
             .vcpus(1)
@@ -198,30 +163,21 @@ fn a_guest_that_does_not_online_dimms_is_found_out() {
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
     let daemon = node.daemon();
     // The outcome of the change reports the DIMM, or the next decision if the guest's statistics came too late.
-    eventually("the DIMM that is offline is reported", || {
-        daemon.log().contains("brought")
-    });
+    eventually("the DIMM that is offline is reported", || daemon.log().contains("brought"));
 }
 
 #[test]
 fn a_guest_that_does_not_online_vcpus_is_reported_and_given_no_more() {
-    let vm = Vm::new(101)
-        .cores(8)
-        .vcpus(1)
-        .cpu(8.0)
-        .guest(|guest| guest.onlines_vcpus = false);
+    let vm = Vm::new(101).cores(8).vcpus(1).cpu(8.0).guest(|guest| guest.onlines_vcpus = false);
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
     daemon.says("the guest uses 1");
-    eventually(
-        "the plug is taken back, and the guest is given no more",
-        || {
-            node.vm(101).vcpus == 1
-                && code(&daemon, 101, "cpu") == "guest_ignores"
-                && why(&daemon, 101, "cpu").contains("does not bring hot-plugged vCPUs online")
-        },
-    );
+    eventually("the plug is taken back, and the guest is given no more", || {
+        node.vm(101).vcpus == 1
+            && code(&daemon, 101, "cpu") == "guest_ignores"
+            && why(&daemon, 101, "cpu").contains("does not bring hot-plugged vCPUs online")
+    });
     daemon.stop();
     assert_eq!(node.vm(101).vcpus, 1);
     assert_eq!(node.vm(101).vcpus_online, 1);
@@ -229,17 +185,11 @@ fn a_guest_that_does_not_online_vcpus_is_reported_and_given_no_more() {
 
 #[test]
 fn one_saturated_thread_gets_no_more_than_two_vcpus_and_the_reason_says_why() {
-    let vm = Vm::new(101)
-        .cores(8)
-        .vcpus(2)
-        .cpu(1.0)
-        .load(|load| load.threads = Some(1));
+    let vm = Vm::new(101).cores(8).vcpus(2).cpu(1.0).load(|load| load.threads = Some(1));
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the reason names the cause", || {
-        code(&daemon, 101, "cpu") == "one_thread"
-    });
+    eventually("the reason names the cause", || code(&daemon, 101, "cpu") == "one_thread");
     assert_eq!(node.vm(101).vcpus, 2);
 }
 
@@ -256,13 +206,9 @@ fn linux_without_hotplug_is_moved_by_cpu_limit_and_balloon() {
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the CPU limit follows", || {
-        node.vm(101).cpu_limit.is_none_or(|limit| limit >= 3.0)
-    });
+    eventually("the CPU limit follows", || node.vm(101).cpu_limit.is_none_or(|limit| limit >= 3.0));
     eventually("the balloon follows", || node.vm(101).balloon_mib > 3500);
-    eventually("the guest runs with what it needs", || {
-        node.vm(101).cpu_used > 2.8
-    });
+    eventually("the guest runs with what it needs", || node.vm(101).cpu_used > 2.8);
     daemon.stop();
     assert_eq!(node.vm(101).vcpus, 4);
 }
@@ -294,9 +240,7 @@ fn a_windows_guest_is_moved_by_cpu_limit_and_balloon() {
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the CPU limit follows", || {
-        node.vm(101).cpu_limit.is_none_or(|limit| limit >= 3.0)
-    });
+    eventually("the CPU limit follows", || node.vm(101).cpu_limit.is_none_or(|limit| limit >= 3.0));
     eventually("the balloon follows", || node.vm(101).balloon_mib > 3500);
     daemon.stop();
     assert_eq!(node.vm(101).vcpus, 4);
@@ -304,11 +248,7 @@ fn a_windows_guest_is_moved_by_cpu_limit_and_balloon() {
 
 #[test]
 fn huge_pages_leave_the_balloon_alone_and_grow_by_dimms() {
-    let vm = Vm::new(101)
-        .memory(2048)
-        .balloon(2048)
-        .set("hugepages", 2)
-        .uses_memory(1700.0);
+    let vm = Vm::new(101).memory(2048).balloon(2048).set("hugepages", 2).uses_memory(1700.0);
     let node = Node::with([vm]);
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
     let daemon = node.daemon();
@@ -319,13 +259,7 @@ fn huge_pages_leave_the_balloon_alone_and_grow_by_dimms() {
 
 #[test]
 fn virtiofs_and_custom_numa_leave_the_balloon() {
-    let plain = |id| {
-        Vm::new(id)
-            .without("hotplug")
-            .memory(8192)
-            .balloon(1024)
-            .uses_memory(3000.0)
-    };
+    let plain = |id| Vm::new(id).without("hotplug").memory(8192).balloon(1024).uses_memory(3000.0);
     let node = Node::with([
         plain(101).set("virtiofs0", "share"),
         plain(102).set("numa0", "cpus=0-3,memory=8192"),
@@ -346,16 +280,12 @@ fn a_manual_value_is_respected_and_becomes_the_baseline() {
     );
     let daemon = node.daemon();
     eventually("the agent settles", || node.vm(101).vcpus >= 4);
-    eventually("and knows it", || {
-        code(&daemon, 101, "cpu") != "in_progress"
-    });
+    eventually("and knows it", || code(&daemon, 101, "cpu") != "in_progress");
     eventually("with its outcome", || {
         resource_state(&daemon, 101, "cpu")["last"]["outcome"] == "applied"
     });
     node.qm(["set", "101", "--vcpus", "7"]).succeeded();
-    eventually("the agent reports it", || {
-        daemon.log().contains("was changed by hand")
-    });
+    eventually("the agent reports it", || daemon.log().contains("was changed by hand"));
     eventually("it is the baseline", || {
         let facts = node.read("etc/pve/vm-autoscale/vms/101.json");
         serde_json::from_str::<Value>(&facts).unwrap()["baseline"]["vcpus"] == 7
@@ -410,8 +340,7 @@ fn dimms_are_unplugged_when_switched_on() {
     let _daemon = node.daemon();
     eventually("a DIMM is gone", || node.vm(101).memory_mib < 4096);
     eventually("the configuration follows", || {
-        node.conf(101)
-            .contains(&format!("memory: {}", node.vm(101).memory_mib))
+        node.conf(101).contains(&format!("memory: {}", node.vm(101).memory_mib))
     });
 }
 
@@ -437,16 +366,10 @@ fn a_refused_unplug_leaves_no_pending_value() {
 
 #[test]
 fn a_vm_gets_no_more_vcpus_than_the_cpus_to_which_it_is_bound() {
-    let vm = Vm::new(101)
-        .cores(8)
-        .vcpus(1)
-        .cpu(8.0)
-        .set("affinity", "0-2,5");
+    let vm = Vm::new(101).cores(8).vcpus(1).cpu(8.0).set("affinity", "0-2,5");
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the VM is at its ceiling", || {
-        code(&daemon, 101, "cpu") == "at_ceiling"
-    });
+    eventually("the VM is at its ceiling", || code(&daemon, 101, "cpu") == "at_ceiling");
     assert_eq!(node.vm(101).vcpus, 4);
 }

@@ -38,12 +38,7 @@ enum Event {
     Replacement,
 }
 
-const DAY: [Event; 4] = [
-    Event::Backup,
-    Event::Migration,
-    Event::Edit,
-    Event::Replacement,
-];
+const DAY: [Event; 4] = [Event::Backup, Event::Migration, Event::Edit, Event::Replacement];
 
 /// Six hours in which `event` happens to the VM that the agent has just `changed`, and the VM `busy` needs more.
 #[derive(Debug, Clone, Copy)]
@@ -92,10 +87,8 @@ impl Month {
         let clock_file = root.path().join("clock");
         let clock = File::create(&clock_file).unwrap();
         clock.set_len(16).unwrap();
-        let variables = [
-            ("LD_PRELOAD", library("clocks", root.path())),
-            ("CLOCK_AHEAD", clock_file),
-        ];
+        let variables =
+            [("LD_PRELOAD", library("clocks", root.path())), ("CLOCK_AHEAD", clock_file)];
         let shape = |scenario: &mut Scenario| {
             scenario.node.cpus = vms * CORES;
             scenario.node.memory_mib = u64::from(vms) * 8192;
@@ -156,12 +149,7 @@ impl Month {
     fn print_agent_view(&self, id: u32) {
         let explain = self.node.agent_process(["explain", &id.to_string()]);
         let explain = Run::execute(explain, "vm-autoscale");
-        println!(
-            "{}\n{}{}",
-            self.daemon.log(),
-            explain.stdout,
-            explain.stderr
-        );
+        println!("{}\n{}{}", self.daemon.log(), explain.stdout, explain.stderr);
     }
 
     fn start_event(&mut self, event: Event, id: u32) {
@@ -176,10 +164,7 @@ impl Month {
             Event::Edit => {
                 node.control(&Command::Stop { vm: id });
                 node.set_conf(id, "shares", Some("500"));
-                self.owned
-                    .get_mut(&id)
-                    .unwrap()
-                    .insert("shares: 500".into());
+                self.owned.get_mut(&id).unwrap().insert("shares: 500".into());
             }
             Event::Replacement => {
                 node.control(&Command::Stop { vm: id });
@@ -226,9 +211,7 @@ impl Month {
             anonymous_kib: self.daemon.memory_kib("RssAnon"),
             descriptors: open.len() - kept.len(),
             data_bytes: data.map(|file| file.len()).sum(),
-            stale_baselines: baselines
-                .filter(|file| self.node.path(file).exists())
-                .count(),
+            stale_baselines: baselines.filter(|file| self.node.path(file).exists()).count(),
         }
     }
 
@@ -248,9 +231,7 @@ impl Month {
             }
         });
         for (id, owned) in &self.owned {
-            eventually(&format!("VM {id} has {owned:?}"), || {
-                lines(&self.node.conf(*id)) == *owned
-            });
+            eventually(&format!("VM {id} has {owned:?}"), || lines(&self.node.conf(*id)) == *owned);
         }
         assert!(!self.daemon.log().contains("panicked"));
         assert!(self.daemon.stop().success());
@@ -266,15 +247,11 @@ fn shortest_failing(history: &[(Vec<u32>, u32, Episode)]) -> Vec<Episode> {
         let replay = || {
             let mut month = Month::begin(ids, *next_id);
             month.burst(first.changed);
-            last(*length)
-                .iter()
-                .for_each(|(.., step)| month.step(*step));
+            last(*length).iter().for_each(|(.., step)| month.step(*step));
         };
         catch_unwind(replay).is_err()
     };
-    let mut lengths = (0..)
-        .map(|n| 1 << n)
-        .take_while(|length| *length < history.len());
+    let mut lengths = (0..).map(|n| 1 << n).take_while(|length| *length < history.len());
     let length = lengths.find(fails).unwrap_or(history.len());
     last(length).iter().map(|(.., step)| *step).collect()
 }
@@ -292,11 +269,7 @@ fn live(days: usize, vms: u32) -> Vec<Footprint> {
             let ids: Vec<u32> = month.owned.keys().copied().collect();
             let others: Vec<&u32> = ids.iter().filter(|id| **id != changed).collect();
             let busy = *dice.choice(others).unwrap();
-            let step = Episode {
-                event,
-                changed,
-                busy,
-            };
+            let step = Episode { event, changed, busy };
             println!("seed {seed}, day {day}: {step:?}");
             history.push((ids, month.next_id, step));
             if let Err(violation) = catch_unwind(AssertUnwindSafe(|| month.step(step))) {
@@ -330,10 +303,7 @@ fn in_a_month_of_two_hundred_vms_the_agent_stays_small() {
         |week: &[Footprint], figure: fn(&Footprint) -> u64| week.iter().map(figure).min().unwrap();
     let growth = |figure| least(last_week, figure).saturating_sub(least(second_week, figure));
     // The goals are 20 MiB for 100 VMs and 60 MiB for 1,000.
-    assert!(
-        least(last_week, |day| day.anonymous_kib) <= 25_000,
-        "{days:?}"
-    );
+    assert!(least(last_week, |day| day.anonymous_kib) <= 25_000, "{days:?}");
     // Flat: the last week is at most a tenth above the second week.
     let kib = |day: &Footprint| day.anonymous_kib;
     assert!(growth(kib) <= least(second_week, kib) / 10, "{days:?}");

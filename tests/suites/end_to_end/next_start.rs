@@ -33,9 +33,7 @@ fn a_balloon_grows_up_to_the_pending_memory() {
     node.qm(["set", "101", "--memory", "4096"]).succeeded();
     node.write_config(&format!("{QUICK}    memory: {{min: 6GiB}}\n"));
     let _daemon = node.daemon();
-    eventually("the file has followed", || {
-        node.conf(101).contains("balloon: 4096\n")
-    });
+    eventually("the file has followed", || node.conf(101).contains("balloon: 4096\n"));
     assert_eq!(node.vm(101).balloon_target_mib, 4096);
 }
 
@@ -47,10 +45,7 @@ fn new_dimms_do_not_switch_auto_ballooning_on() {
     node.qm(["stop", "101"]).succeeded();
     node.agent(["release", "101", "--offline"]).succeeded();
     let conf = node.conf(101);
-    assert!(
-        conf.contains("balloon: 4096\n") && conf.contains("memory: 4096\n"),
-        "{conf}"
-    );
+    assert!(conf.contains("balloon: 4096\n") && conf.contains("memory: 4096\n"), "{conf}");
 }
 
 #[test]
@@ -113,10 +108,7 @@ fn a_container_without_cores_keeps_its_cpu_limit_for_a_larger_node() {
     let node = Node::shaped(
         |scenario| {
             scenario.node.cpus = 8;
-            Ct::new(200)
-                .without("cores")
-                .set("cpulimit", 7)
-                .on(scenario);
+            Ct::new(200).without("cores").set("cpulimit", 7).on(scenario);
         },
         [],
     );

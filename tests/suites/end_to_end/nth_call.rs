@@ -49,10 +49,7 @@ fn strike(library: &Path, number: usize, way: &str) -> Option<String> {
         daemon.stop();
     }
     let struck = struck();
-    println!(
-        "{way} {number}: {}",
-        struck.as_deref().unwrap_or("not reached").trim()
-    );
+    println!("{way} {number}: {}", struck.as_deref().unwrap_or("not reached").trim());
     all_is_as_it_was(&node, &BTreeMap::from([(VM, before)]));
     struck
 }

@@ -34,9 +34,7 @@ static VALIDATOR: LazyLock<Validator> = LazyLock::new(|| {
 pub(crate) fn faults(command: &str, printed: &Value) -> Vec<String> {
     let output = json!({command: printed});
     let faults = VALIDATOR.iter_errors(&output);
-    faults
-        .map(|fault| format!("{}: {fault}", fault.instance_path()))
-        .collect()
+    faults.map(|fault| format!("{}: {fault}", fault.instance_path())).collect()
 }
 
 #[test]
@@ -48,10 +46,7 @@ fn every_reading_command_prints_what_its_schema_describes() {
         Vm::new(103).cores(4).vcpus(1).cpu(3.0),
     ]);
     node.write_config(CONFIG);
-    node.write(
-        "old.yaml",
-        "scaling_thresholds: {cpu: {high: 80, low: 20}}\n",
-    );
+    node.write("old.yaml", "scaling_thresholds: {cpu: {high: 80, low: 20}}\n");
     let trace = "# step_s=60 max_cores=4 max_memory_mib=4096\ntime_s,cpu_cores,memory_mib\n0,1,900\n60,3,2000\n";
     node.write("day.csv", trace);
     let complies = |definition: &str, arguments: &[&str]| -> Run {
@@ -61,11 +56,7 @@ fn every_reading_command_prints_what_its_schema_describes() {
             std::mem::swap(&mut run.stdout, &mut run.stderr);
         }
         let faults = faults(definition, &run.json());
-        assert!(
-            faults.is_empty(),
-            "{arguments:?}: {faults:#?}\n{}",
-            run.stdout
-        );
+        assert!(faults.is_empty(), "{arguments:?}: {faults:#?}\n{}", run.stdout);
         run
     };
     let [old, new, day] = ["old.yaml", "new.yaml", "day.csv"].map(|name| node.path(name));
@@ -85,16 +76,10 @@ fn every_reading_command_prints_what_its_schema_describes() {
     complies("explain", &["explain", "101"]);
     complies("hint", &["hint", "101", "--cpu", "2"]);
     complies("limits", &["limits", "101"]);
-    daemon.eventually("the hint counts", |state| {
-        state["vms"][0]["hints"].is_array()
-    });
+    daemon.eventually("the hint counts", |state| state["vms"][0]["hints"].is_array());
     complies("explain", &["explain", "101"]);
     let history = complies("history", &["history"]).json();
-    let took = history
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|event| event["event"] == "changed");
+    let took = history.as_array().unwrap().iter().find(|event| event["event"] == "changed");
     assert!(took.unwrap()["took"].as_f64().unwrap() > 0.0, "{history}");
     complies("doctor", &["doctor"]);
     let settings = complies("check-config", &["check-config", "--vm", "103"]).json();
@@ -110,12 +95,7 @@ fn every_reading_command_prints_what_its_schema_describes() {
     complies("notify-test", &["notify-test"]);
     complies(
         "import-config",
-        &[
-            "import-config",
-            old.to_str().unwrap(),
-            "--output",
-            new.to_str().unwrap(),
-        ],
+        &["import-config", old.to_str().unwrap(), "--output", new.to_str().unwrap()],
     );
     complies("backtest", &["backtest", "--trace", day.to_str().unwrap()]);
     complies("paused", &["pause"]);

@@ -20,10 +20,7 @@ fn guest(id: u32, gib: u64, cache_mib: f64) -> Vm {
 
 /// A stopped Windows VM that has not opted in.
 fn windows(gib: u64) -> Vm {
-    guest(120, gib, 128.0)
-        .set("ostype", "win11")
-        .tags("")
-        .stopped()
+    guest(120, gib, 128.0).set("ostype", "win11").tags("").stopped()
 }
 
 /// A node of `gib` in a cluster, with `vms` and its agent.
@@ -69,17 +66,11 @@ fn a_node_with_twice_its_memory_survives_its_bad_days() {
         let truth = node.truth_now();
         assert_eq!(truth.node.killed, [0_u32; 0], "{what}");
         let lost = truth.vms.iter().filter(|(_, vm)| vm.oom_kills > 0);
-        assert_eq!(
-            Vec::from_iter(lost.map(|(id, _)| *id)),
-            [0_u32; 0],
-            "{what}"
-        );
+        assert_eq!(Vec::from_iter(lost.map(|(id, _)| *id)), [0_u32; 0], "{what}");
     };
     let size = |vm| node.vm(vm).balloon_mib;
     fill_caches(&node, &vms);
-    eventually("the sizes fit", || {
-        vms.clone().map(size).sum::<u64>() < 46 * GIB
-    });
+    eventually("the sizes fit", || vms.clone().map(size).sum::<u64>() < 46 * GIB);
     survived("the overcommit");
 
     let daemon = node.reboot(daemon);
@@ -96,11 +87,7 @@ fn a_node_with_twice_its_memory_survives_its_bad_days() {
     survived("the failover");
 
     let made = node.agent(["make-room", "120"]);
-    assert!(
-        made.stdout.starts_with("8 GiB are free for guest 120"),
-        "{made:?}\n{}",
-        daemon.log()
-    );
+    assert!(made.stdout.starts_with("8 GiB are free for guest 120"), "{made:?}\n{}", daemon.log());
     node.qm(["start", "120"]).succeeded();
     node.await_boot(120);
     survived("the start of Windows");
@@ -108,9 +95,7 @@ fn a_node_with_twice_its_memory_survives_its_bad_days() {
     let smallest = vms.clone().min_by_key(|vm| size(*vm)).unwrap();
     let (name, had) = (smallest.to_string(), size(smallest));
     node.qm(["set", &name, "--lock", "backup"]).succeeded();
-    node.set_load(smallest, |load| {
-        load.memory_mib = Curve::Constant(had as f64 - 700.0)
-    });
+    node.set_load(smallest, |load| load.memory_mib = Curve::Constant(had as f64 - 700.0));
     eventually("the locked VM grows", || size(smallest) > had);
     node.qm(["unlock", &name]).succeeded();
     survived("the backup");
@@ -118,19 +103,14 @@ fn a_node_with_twice_its_memory_survives_its_bad_days() {
     let released = node.agent(["release", "--all"]);
     assert_eq!(released.code, Some(3), "{released:?}");
     let began = node.truth_now().at_ms;
-    eventually("the caches have had time to fill", || {
-        node.truth_now().at_ms > began + 20_000
-    });
+    eventually("the caches have had time to fill", || node.truth_now().at_ms > began + 20_000);
     survived("the release");
     assert!(daemon.stop().success());
 }
 
 #[test]
 fn the_hookscript_makes_room_before_a_start_and_never_prevents_it() {
-    let (node, daemon) = node(
-        24,
-        [guest(101, 8, 9000.0), guest(102, 8, 9000.0), windows(8)],
-    );
+    let (node, daemon) = node(24, [guest(101, 8, 9000.0), guest(102, 8, 9000.0), windows(8)]);
     let status = node.agent(["status"]).stdout;
     assert!(status.contains("with ballooning"), "{status}");
     let script = node.snippet("make-room.sh", HOOKSCRIPT);

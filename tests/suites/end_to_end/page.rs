@@ -16,8 +16,5 @@ pub(crate) fn has_table(page: &str, maker: &str, made: &str) {
     if std::env::var_os("UPDATE").is_some() {
         return fs::write(&path, format!("{before}{begin}{made}{END}{after}")).unwrap();
     }
-    assert_eq!(
-        kept, made,
-        "UPDATE=1 cargo test --test end_to_end {maker} writes it"
-    );
+    assert_eq!(kept, made, "UPDATE=1 cargo test --test end_to_end {maker} writes it");
 }

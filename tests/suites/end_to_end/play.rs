@@ -83,14 +83,8 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
     let kills = text.lines().filter(|line| line.contains("oom_kills"));
     assert!(kills.clone().count() >= 3, "{text}");
     assert!(kills.into_iter().all(|line| line.ends_with(":0")), "{text}");
-    assert!(
-        complained.contains("\"disk\": must be cpu or memory"),
-        "{complained}"
-    );
-    assert!(
-        complained.contains("VM 999 does not run on this node"),
-        "{complained}"
-    );
+    assert!(complained.contains("\"disk\": must be cpu or memory"), "{complained}");
+    assert!(complained.contains("VM 999 does not run on this node"), "{complained}");
 }
 
 #[test]

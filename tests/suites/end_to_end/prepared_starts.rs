@@ -39,9 +39,7 @@ fn an_edit_is_repaired_without_waiting_for_a_tick() {
     qm(&node, "stop 101");
     qm(&node, "clone 101 130");
     qm(&node, "set 130 --numa 1 --sockets 2 --cores 3");
-    eventually("the slots of the clone have its cores", || {
-        node.conf(130).contains("cores=3,")
-    });
+    eventually("the slots of the clone have its cores", || node.conf(130).contains("cores=3,"));
     qm(&node, "start 130");
     node.await_boot(130);
     assert_eq!(node.vm(130).vcpus, 6);
@@ -53,14 +51,10 @@ fn a_vm_with_a_wide_device_starts_on_a_desktop_cpu() {
         virtio-mem-pci,id=vmas,memdev=vmas-mem,bus=pci.2,addr=0x1e,memaddr=0x7f00000000,unplugged-inaccessible=off";
     let node = Node::with([stock().set("cpu", "host").set("args", args).stopped()]);
     let cpuinfo = std::fs::read_to_string(node.path("proc/cpuinfo")).unwrap();
-    node.write(
-        "proc/cpuinfo",
-        &cpuinfo.replace("48 bits physical", "39 bits physical"),
-    );
+    node.write("proc/cpuinfo", &cpuinfo.replace("48 bits physical", "39 bits physical"));
     assert_ne!(node.qm(["start", "101"]).code, Some(0));
     node.write_config("");
-    node.daemon()
-        .says("39 address bits; the configuration is repaired");
+    node.daemon().says("39 address bits; the configuration is repaired");
     qm(&node, "start 101");
 }
 
@@ -119,10 +113,7 @@ fn each_clone_of_a_template_gets_the_percentages_of_its_own_size() {
     node.agent(manage.split(' ')).succeeded();
     for (id, cores, memory) in [(130, 1, 1024), (131, 3, 6144)] {
         qm(&node, &format!("clone 101 {id}"));
-        qm(
-            &node,
-            &format!("set {id} --cores {cores} --memory {memory}"),
-        );
+        qm(&node, &format!("set {id} --cores {cores} --memory {memory}"));
         eventually("the clone is prepared for its size", || {
             let config = config(&node, id);
             let growth = config.virtio_mem.map(|device| device.size.0);
@@ -138,28 +129,17 @@ fn each_clone_of_a_template_gets_the_percentages_of_its_own_size() {
 fn on_an_old_qemu_server_a_hibernated_vm_has_no_pending_values_until_it_has_resumed() {
     let node = Node::with([stock().cores(2).set("args", "-rtc base=utc")]);
     std::fs::create_dir_all(node.path("var/lib/dpkg")).unwrap();
-    node.write(
-        "var/lib/dpkg/status",
-        "Package: qemu-server\nVersion: 8.4.1\n",
-    );
+    node.write("var/lib/dpkg/status", "Package: qemu-server\nVersion: 8.4.1\n");
     node.write_config(QUICK_START);
     let daemon = node.daemon();
     daemon.says("Run `qm reboot 101`.");
     let before = config(&node, 101).next().clone();
 
     node.set_conf(101, "lock", Some("suspended"));
-    eventually("nothing is pending", || {
-        config(&node, 101).pending.is_empty()
-    });
+    eventually("nothing is pending", || config(&node, 101).pending.is_empty());
     node.set_conf(101, "lock", None);
-    eventually("the values are back", || {
-        *config(&node, 101).next() == before
-    });
-    assert!(
-        !daemon.log().contains("no longer prepared"),
-        "{}",
-        daemon.log()
-    );
+    eventually("the values are back", || *config(&node, 101).next() == before);
+    assert!(!daemon.log().contains("no longer prepared"), "{}", daemon.log());
 }
 
 #[test]
@@ -177,10 +157,7 @@ fn doctor_names_the_way_out_of_a_damaged_record() {
     let facts = "etc/pve/vm-autoscale/vms/101.json";
     node.write(facts, "{");
     let found = node.agent(["doctor"]).stdout;
-    assert!(
-        found.contains("vms/101.json is damaged") && found.contains("moved away"),
-        "{found}"
-    );
+    assert!(found.contains("vms/101.json is damaged") && found.contains("moved away"), "{found}");
     std::fs::remove_file(node.path(facts)).unwrap();
 
     node.agent(["prepare", "101", "--undo"]).succeeded();

@@ -1,11 +1,7 @@
 //! A real Prometheus reads the agent through a real nginx, with an API token of Proxmox VE; a real VictoriaMetrics takes what the
 //! agent sends to the datacenter's metric servers.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use std::fs;
 use std::io::{Read, Write};
@@ -20,12 +16,7 @@ use crate::support::{Node, QUICK, Run, Vm, eventually};
 
 /// A file of examples/.
 pub(crate) fn example(name: &str) -> String {
-    fs::read_to_string(
-        Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("examples")
-            .join(name),
-    )
-    .unwrap()
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(name)).unwrap()
 }
 
 /// A server's answer to a GET; null while it does not answer JSON.
@@ -41,8 +32,7 @@ fn get(port: u16, path: &str, parameters: &[(&str, &str)]) -> Value {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok();
     let body = answer.split_once("\r\n\r\n").map(|(_, body)| body);
-    body.and_then(|body| serde_json::from_str(body).ok())
-        .unwrap_or_default()
+    body.and_then(|body| serde_json::from_str(body).ok()).unwrap_or_default()
 }
 
 /// How many series Prometheus or VictoriaMetrics finds; `None` if it refuses the query.
@@ -92,23 +82,13 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
     let _nginx = Server::start("/usr/sbin/nginx", &["-c", &at("nginx.conf")], proxy, &dir);
 
     // Prometheus as in the examples, but alerts fire at once instead of after a duration.
-    fs::write(
-        at("token"),
-        "carol@pve!full=22222222-2222-3333-4444-555555555555",
-    )
-    .unwrap();
-    fs::write(
-        at("alerts.yml"),
-        example("prometheus-alerts.yml").replace("for: 15m", "for: 0s"),
-    )
-    .unwrap();
+    fs::write(at("token"), "carol@pve!full=22222222-2222-3333-4444-555555555555").unwrap();
+    fs::write(at("alerts.yml"), example("prometheus-alerts.yml").replace("for: 15m", "for: 0s"))
+        .unwrap();
     let scrape = example("prometheus-scrape.yml")
         .replace("scheme: https", "scheme: http")
         .replace("/etc/prometheus/vm-autoscale.token", &at("token"))
-        .replace(
-            "[\"pve1:9808\", \"pve2:9808\"]",
-            &format!("[\"127.0.0.1:{proxy}\"]"),
-        );
+        .replace("[\"pve1:9808\", \"pve2:9808\"]", &format!("[\"127.0.0.1:{proxy}\"]"));
     let scrape: String = scrape
         .lines()
         .filter(|line| {
@@ -134,10 +114,7 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
 
     eventually("an alert fires for the VM", || {
         let alerts = get(prometheus, "/api/v1/alerts", &[]);
-        let alerts = alerts["data"]["alerts"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
+        let alerts = alerts["data"]["alerts"].as_array().cloned().unwrap_or_default();
         alerts.iter().any(|alert| {
             alert["labels"]["alertname"] == "VmAutoscaleVmAtMaximum"
                 && alert["labels"]["name"] == "web"
@@ -146,18 +123,10 @@ fn prometheus_scrapes_with_a_token_alerts_and_answers_every_query_of_the_dashboa
     });
     let dashboard: Value = serde_json::from_str(&example("grafana-dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
-    let queries = panels
-        .iter()
-        .flat_map(|panel| panel["targets"].as_array().unwrap());
+    let queries = panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap());
     for query in queries {
-        let query = query["expr"]
-            .as_str()
-            .unwrap()
-            .replace("$node", ".*")
-            .replace("$vm", ".*");
-        eventually(&query, || {
-            series(prometheus, &query).expect("Prometheus takes the query") > 0
-        });
+        let query = query["expr"].as_str().unwrap().replace("$node", ".*").replace("$vm", ".*");
+        eventually(&query, || series(prometheus, &query).expect("Prometheus takes the query") > 0);
     }
     let metrics = node.agent(["metrics"]).succeeded().stdout;
     fs::write(at("metrics"), metrics).unwrap();
@@ -191,12 +160,7 @@ fn victoria_metrics_accepts_the_data_for_the_datacenters_metric_servers() {
     let _daemon = node.daemon();
     // The need for memory is known at the first decision. The need for CPU would be sent a minute later.
     let query = "vm_autoscale_memory_need_bytes{vmid=\"101\",nodename=\"pve1\",host=\"web\"}";
-    eventually("VictoriaMetrics has the VM's need", || {
-        series(port, query) == Some(1)
-    });
+    eventually("VictoriaMetrics has the VM's need", || series(port, query) == Some(1));
     let file = node.read("var/lib/prometheus/node-exporter/vm-autoscale.prom");
-    assert!(
-        file.contains("vm_autoscale_memory_need_bytes{id=\"qemu/101\"}"),
-        "{file}"
-    );
+    assert!(file.contains("vm_autoscale_memory_need_bytes{id=\"qemu/101\"}"), "{file}");
 }

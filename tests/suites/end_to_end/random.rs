@@ -3,11 +3,7 @@
 //!
 //! The seed is printed; `VM_AUTOSCALE_SEED` sets it.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod dimms;
 
@@ -93,34 +89,18 @@ fn change(dice: &mut Rng, vm: u32, now: &VmTruth) -> Change {
     let cores = |n: u64| Amount::Cpu(Cores::whole(n as u32));
     let mib = |n: u64| Amount::Memory(Mib(n));
     let (method, from, to) = match dice.u64(0..=9) {
-        0..=2 => (
-            Method::Vcpus,
-            cores(now.vcpus.into()),
-            cores(dice.u64(1..=8)),
-        ),
+        0..=2 => (Method::Vcpus, cores(now.vcpus.into()), cores(dice.u64(1..=8))),
         3 => {
-            let limit = now.cpu_limit.map_or(cores(now.vcpus.into()), |limit| {
-                Amount::Cpu(Cores::from_f64(limit))
-            });
-            (
-                Method::Cpulimit,
-                limit,
-                Amount::Cpu(Cores::milli(dice.u32(1..=80) * 100)),
-            )
+            let limit = now
+                .cpu_limit
+                .map_or(cores(now.vcpus.into()), |limit| Amount::Cpu(Cores::from_f64(limit)));
+            (Method::Cpulimit, limit, Amount::Cpu(Cores::milli(dice.u32(1..=80) * 100)))
         }
         4..=7 => {
             let most = now.memory_mib;
-            (
-                Method::Balloon,
-                mib(now.balloon_mib),
-                mib(dice.u64(16..=most / 64) * 64),
-            )
+            (Method::Balloon, mib(now.balloon_mib), mib(dice.u64(16..=most / 64) * 64))
         }
-        _ => (
-            Method::Dimm,
-            mib(now.memory_mib),
-            mib(dice.u64(4..=16) * 512),
-        ),
+        _ => (Method::Dimm, mib(now.memory_mib), mib(dice.u64(4..=16) * 512)),
     };
     Change {
         vm: vm.try_into().unwrap(),
@@ -136,11 +116,7 @@ fn change(dice: &mut Rng, vm: u32, now: &VmTruth) -> Change {
 fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
     let (to, grows) = (change.to.value(), change.grows());
     let beyond = |value: f64, slack: f64| {
-        if grows {
-            value >= to - slack
-        } else {
-            value <= to + slack
-        }
+        if grows { value >= to - slack } else { value <= to + slack }
     };
     match change.method {
         Method::Vcpus => {
@@ -197,15 +173,8 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
     let mut dice = Rng::with_seed(seed);
     let runtime = runtime();
     let layout = Layout::new(&root);
-    let limits = CommandLimits {
-        attempts: 1,
-        ..CommandLimits::default()
-    };
-    let executor = Executor::new(
-        layout.clone(),
-        "pve1".parse().unwrap(),
-        Qm::new(&layout, limits),
-    );
+    let limits = CommandLimits { attempts: 1, ..CommandLimits::default() };
+    let executor = Executor::new(layout.clone(), "pve1".parse().unwrap(), Qm::new(&layout, limits));
     while made.fetch_add(1, Ordering::SeqCst) < CHANGES {
         // A late answer to the last change could move the method between an outcome and the next truth.
         let is_calm = || {
@@ -223,11 +192,7 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
         while let Ok(report) = reports.try_recv() {
             if let ExecutorUpdate::Done(done) = report {
                 let after = after(&root, vm, &done);
-                record
-                    .lock()
-                    .unwrap()
-                    .done
-                    .push((*done, before.clone(), after));
+                record.lock().unwrap().done.push((*done, before.clone(), after));
             }
         }
     }
@@ -241,20 +206,10 @@ async fn make(
 ) {
     match (change.method, change.to) {
         (method @ Method::Balloon, Amount::Memory(size)) => {
-            let live = LiveSize {
-                vm: change.vm,
-                method,
-                size,
-                is_lasting: true,
-                moving_at: None,
-            };
+            let live = LiveSize { vm: change.vm, method, size, is_lasting: true, moving_at: None };
             executor.set_live(change, live, reports).await;
         }
-        _ => {
-            executor
-                .carry_out(None, vec![change], &["autoscale".into()], reports)
-                .await
-        }
+        _ => executor.carry_out(None, vec![change], &["autoscale".into()], reports).await,
     }
 }
 
@@ -299,10 +254,7 @@ fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contra
     );
     node.speed(25.0);
     node.faults(&faults(&mut dice));
-    let (made, record) = (
-        Arc::new(AtomicUsize::new(0)),
-        Arc::new(Mutex::new(Record::default())),
-    );
+    let (made, record) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Record::default())));
     let workers: Vec<_> = (0..VMS)
         .map(|place| {
             let (made, record) = (Arc::clone(&made), Arc::clone(&record));
@@ -353,25 +305,17 @@ fn judge(record: &Record, seed: u64) {
         let truths = record.truths.iter().filter(|one| then.contains(&one.at_ms));
         let truths = truths.filter_map(|one| one.vms.get(&vm)).chain([after]);
         assert!(
-            truths
-                .into_iter()
-                .any(|now| agrees(&done.change, before, now)),
+            truths.into_iter().any(|now| agrees(&done.change, before, now)),
             "seed {seed}: VM {vm}: {done}, but\nbefore: {before:?}\nafter: {after:?}"
         );
     }
-    eprintln!(
-        "{} outcomes, {moved} moved something: {words:?}",
-        record.done.len()
-    );
+    eprintln!("{} outcomes, {moved} moved something: {words:?}", record.done.len());
     assert!(record.done.len() >= CHANGES);
     assert!(
         moved * ONE_MOVES_OF >= CHANGES,
         "seed {seed}: only {moved} of {CHANGES} changes moved something"
     );
     for word in ["applied", "partial", "refused", "unknown"] {
-        assert!(
-            words.contains_key(word),
-            "seed {seed}: no change was {word}: {words:?}"
-        );
+        assert!(words.contains_key(word), "seed {seed}: no change was {word}: {words:?}");
     }
 }

@@ -11,12 +11,7 @@ fn prepared(id: u32, size: u64) -> Vm {
 }
 
 fn ramp(from: f64, to: f64, speed: f64) -> Curve {
-    Curve::Ramp(Ramp {
-        from,
-        to,
-        over_s: (to - from) / speed,
-        after_s: 0.0,
-    })
+    Curve::Ramp(Ramp { from, to, over_s: (to - from) / speed, after_s: 0.0 })
 }
 
 /// The text of `command` in one line.
@@ -51,11 +46,7 @@ fn the_unused_lead_of_a_vm_goes_to_its_neighbour_and_the_journal_adds_up() {
 
     let history = node.agent(["history", "102", "--last", "100", "--output-format", "json"]);
     let history = history.json();
-    let changes = history
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|event| &event["change"]);
+    let changes = history.as_array().unwrap().iter().map(|event| &event["change"]);
     let changes = Vec::from_iter(changes.filter(|change| change["lever"] == "balloon"));
     assert!(changes.len() > 2, "{history:#}");
     for pair in changes.windows(2) {

@@ -122,9 +122,7 @@ fn a_vm_does_not_outgrow_its_volume_and_grows_after_the_snapshot() {
 fn a_save_is_refused_if_its_volume_stays_too_small() {
     let (node, daemon) = grown(BEYOND_THE_VOLUME);
     let with_perl = |fault: &str| {
-        node.faults(&format!(
-            "{SLOW_TASK}- {{command: perl, args: -e, {fault}}}"
-        ));
+        node.faults(&format!("{SLOW_TASK}- {{command: perl, args: -e, {fault}}}"));
     };
     with_perl("do: fail, text: out of space, code: 5");
     assert_failed_cleanly(&node, &snapshot(&node, "refused"), "already started");
@@ -145,10 +143,7 @@ fn a_save_is_refused_if_its_volume_stays_too_small() {
 
     node.speed(1.0);
     with_perl("do: hang");
-    for why in [
-        "has not answered within",
-        "still works on an earlier volume",
-    ] {
+    for why in ["has not answered within", "still works on an earlier volume"] {
         assert_failed_cleanly(&node, &snapshot(&node, "refused"), "already started");
         daemon.says(why);
     }
@@ -203,10 +198,7 @@ fn nothing_is_plugged_while_the_guard_cannot_watch() {
     daemon.says(problem);
     node.set_load(101, |load| load.memory_mib = Curve::Constant(3500.0));
     daemon.await_decisions(8);
-    assert!(
-        node.vm(101).requested_mib <= 32,
-        "only the test of the device"
-    );
+    assert!(node.vm(101).requested_mib <= 32, "only the test of the device");
     for command in ["status", "doctor"] {
         let screen = node.agent([command]).stdout;
         assert!(screen.contains(problem), "{screen}");

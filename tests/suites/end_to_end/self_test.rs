@@ -30,8 +30,7 @@ fn booting(node: &Node) -> Daemon {
 }
 
 fn exists(node: &Node, vm: u32) -> bool {
-    node.path(&format!("etc/pve/local/qemu-server/{vm}.conf"))
-        .exists()
+    node.path(&format!("etc/pve/local/qemu-server/{vm}.conf")).exists()
 }
 
 #[track_caller]
@@ -60,9 +59,7 @@ fn fail(node: &Node, args: &str) {
 }
 
 fn doctor_warns(node: &Node) -> bool {
-    node.agent(["doctor"])
-        .stdout
-        .contains("WARN VM 999999 is left over from a self-test")
+    node.agent(["doctor"]).stdout.contains("WARN VM 999999 is left over from a self-test")
 }
 
 #[test]
@@ -72,11 +69,7 @@ fn nothing_is_created_without_confirmation_kernel_quorum_or_memory() {
             scenario.node.memory_mib = 16_384;
             scenario.node.cluster = Some("lab".to_owned());
         },
-        [Vm::new(101)
-            .without_hotplug()
-            .without("balloon")
-            .memory(15_360)
-            .stopped()],
+        [Vm::new(101).without_hotplug().without("balloon").memory(15_360).stopped()],
     ));
     let preview = node.agent(&RUN[..2]).succeeded().stdout;
     assert!(preview.ends_with("doctor --self-test --yes\n"), "{preview}");
@@ -103,31 +96,17 @@ fn a_change_counts_only_if_the_guest_sees_it() {
     let mut test = booting(&node);
     assert!(node.conf(VM).contains("kvm: 1\n"));
     // The guest keeps the second CPU.
-    for (cpus, memory) in [
-        (1, 960),
-        (1, 448),
-        (1, 960),
-        (1, 1472),
-        (1, 968),
-        (2, 960),
-        (2, 960),
-    ] {
+    for (cpus, memory) in [(1, 960), (1, 448), (1, 960), (1, 1472), (1, 968), (2, 960), (2, 960)] {
         let line = format!("noise\r\n{{\"Ok\":{{\"cpus\":{cpus},\"memory\":{memory}}}}}\r\n");
         eventually("the self-test reads the console", || {
             assert!(test.is_alive(), "{}", test.log());
-            console
-                .accept()
-                .and_then(|(mut reader, _)| reader.write_all(line.as_bytes()))
-                .is_ok()
+            console.accept().and_then(|(mut reader, _)| reader.write_all(line.as_bytes())).is_ok()
         });
     }
     test.says("PASS plug memory: the guest sees 1 CPU and 1.44 GiB");
     test.says("PASS snapshot with RAM");
     let enlarged = node.commands().into_iter().find(|argv| argv[0] == "perl");
-    assert_eq!(
-        enlarged.unwrap().pop(),
-        Some(((3 * 1536 + 500_u64) << 20).to_string())
-    );
+    assert_eq!(enlarged.unwrap().pop(), Some(((3 * 1536 + 500_u64) << 20).to_string()));
     test.says("PASS add a vCPU: the guest sees 2 CPUs and 960 MiB");
     test.says("FAIL remove a vCPU: the VM has stopped; the guest sees 2 CPUs");
     assert_clean(&node);
@@ -153,15 +132,11 @@ fn the_version_is_reported_of_a_qemu_that_answers_only_after_its_start() {
 
 #[test]
 fn the_vm_is_removed_after_a_signal_even_during_a_slow_qm() {
-    for (signal, verb) in [
-        (Signal::SIGINT, "create"),
-        (Signal::SIGTERM, "start"),
-        (Signal::SIGHUP, "start"),
-    ] {
+    for (signal, verb) in
+        [(Signal::SIGINT, "create"), (Signal::SIGTERM, "start"), (Signal::SIGHUP, "start")]
+    {
         let (node, _console) = with_kernel(Node::with([]));
-        node.faults(&format!(
-            "- {{command: qm, args: {verb}, do: delay, seconds: 2}}"
-        ));
+        node.faults(&format!("- {{command: qm, args: {verb}, do: delay, seconds: 2}}"));
         let test = node.beside(RUN);
         eventually("qm runs", || !node.fired().is_empty());
         test.signal(signal);
@@ -191,14 +166,7 @@ fn doctor_finds_the_vm_of_a_killed_test_and_the_next_test_removes_only_that() {
     assert!(!doctor_warns(&node));
     test.crash();
     eventually("doctor warns", || doctor_warns(&node));
-    node.qm([
-        "clone",
-        "999999",
-        "999990",
-        "--name",
-        "vm-autoscale-self-test",
-    ])
-    .succeeded();
+    node.qm(["clone", "999999", "999990", "--name", "vm-autoscale-self-test"]).succeeded();
     node.agent(&RUN[..2]).succeeded();
     node.set_conf(VM, "lock", Some("backup"));
     assert_fails(node.agent(RUN), "Remove the test VM later");
@@ -225,11 +193,7 @@ fn a_guest_that_wins_the_race_for_the_vmid_stays() {
     drop(lock);
     test.says("guest 999999 was not removed");
     assert_eq!(node.conf(VM), "name: db\n");
-    assert!(
-        !node
-            .path("etc/pve/vm-autoscale/released/999999.json")
-            .exists()
-    );
+    assert!(!node.path("etc/pve/vm-autoscale/released/999999.json").exists());
 }
 
 #[test]
@@ -241,11 +205,7 @@ fn an_agent_that_selects_all_guests_does_not_manage_the_vm() {
     );
     let daemon = node.daemon();
     let manages = |state: &serde_json::Value, vm: u32| {
-        state["vms"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|managed| managed["vmid"] == vm)
+        state["vms"].as_array().unwrap().iter().any(|managed| managed["vmid"] == vm)
     };
     daemon.eventually("VM 101 is managed", |state| manages(state, 101));
     let _test = booting(&node);

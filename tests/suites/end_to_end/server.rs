@@ -63,9 +63,7 @@ pub(crate) fn reserve_port() -> u16 {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
     let first_assigned: u16 = range.split_whitespace().next().unwrap().parse().unwrap();
     // A machine can assign all ports; the lock then still separates the servers.
-    let candidates = (1024..first_assigned)
-        .rev()
-        .chain(first_assigned..=u16::MAX);
+    let candidates = (1024..first_assigned).rev().chain(first_assigned..=u16::MAX);
     for port in candidates {
         if let Ok(lock) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
             && !has_listener(port)

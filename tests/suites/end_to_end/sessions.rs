@@ -169,9 +169,7 @@ fn without_numbers(text: &str) -> String {
 /// A command that can be copied stays on one line.
 fn is_command(line: &str) -> bool {
     let starts = ["qm ", "pct ", "pvesh ", "vm-autoscale ", "`"];
-    starts
-        .iter()
-        .any(|start| line.trim_start().starts_with(start))
+    starts.iter().any(|start| line.trim_start().starts_with(start))
 }
 
 #[test]

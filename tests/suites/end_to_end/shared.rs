@@ -1,10 +1,6 @@
 //! Tests of the cluster's shared files, with a real agent on a simulated node.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use crate::support;
 
@@ -23,31 +19,20 @@ fn the_clusters_settings_are_followed_by_themselves_and_a_faulty_file_changes_no
     eventually("a copy is kept", || good.exists());
     let kept = std::fs::read_to_string(&good).unwrap();
     node.write(FILE, "host: {max_cpu: 700%}\n");
-    eventually("the fault is reported", || {
-        daemon.log().contains("rejected")
-    });
+    eventually("the fault is reported", || daemon.log().contains("rejected"));
     let rejected = || {
         let state = daemon.state().unwrap_or_default();
         let why = state["agent"]["config_rejected"].as_str();
         why.unwrap_or_default().to_owned()
     };
     eventually("status shows the fault", || rejected().contains("max_cpu"));
-    assert_eq!(
-        std::fs::read_to_string(&good).unwrap(),
-        kept,
-        "the last good one stays"
-    );
+    assert_eq!(std::fs::read_to_string(&good).unwrap(), kept, "the last good one stays");
     let check = node.agent(["check-config"]);
     assert_eq!(check.code, Some(1), "{check:?}");
-    assert!(
-        check.stdout.contains("vm-autoscale/config.yaml:1:"),
-        "{check:?}"
-    );
+    assert!(check.stdout.contains("vm-autoscale/config.yaml:1:"), "{check:?}");
     node.write(FILE, "host: {max_cpu: 60%}\n");
     eventually("the fault ends without a reload", || rejected().is_empty());
-    eventually("and kept", || {
-        std::fs::read_to_string(&good).is_ok_and(|now| now != kept)
-    });
+    eventually("and kept", || std::fs::read_to_string(&good).is_ok_and(|now| now != kept));
     assert!(daemon.stop().success());
 }
 
@@ -65,9 +50,7 @@ fn the_agent_on_duty_sends_the_daily_report_once() {
     assert!(std::fs::read_to_string(&mark).unwrap().contains("pve1"));
     assert!(daemon.stop().success());
     let again = node.daemon();
-    eventually("the agent is up again", || {
-        again.log().matches(" started; ").count() == 2
-    });
+    eventually("the agent is up again", || again.log().matches(" started; ").count() == 2);
     assert!(again.stop().success());
     let history = node.agent(["history", "--output-format", "json"]);
     let days = history.stdout.matches(r#""event":"daily""#).count();

@@ -7,25 +7,14 @@ use crate::support::command::Command;
 use crate::support::scenario::Scenario;
 use crate::support::{GIVES_BACK, MORE_MEMORY, Node, QUICK, Vm, eventually, eventually_within};
 
-const COMMANDS: [&str; 7] = [
-    "status",
-    "status --agent",
-    "status --cluster",
-    "top",
-    "explain 101",
-    "apply",
-    "doctor",
-];
+const COMMANDS: [&str; 7] =
+    ["status", "status --agent", "status --cluster", "top", "explain 101", "apply", "doctor"];
 
 /// Each command's first line that is not a heading, with its exit code.
 fn first_lines(node: &Node) -> Vec<(Option<i32>, String)> {
     let line = |command: &str| {
         let run = node.agent(command.split(' '));
-        let text = if run.stdout.is_empty() {
-            &run.stderr
-        } else {
-            &run.stdout
-        };
+        let text = if run.stdout.is_empty() { &run.stderr } else { &run.stdout };
         let first = text.lines().find(|line| !line.starts_with("Node "));
         (run.code, first.unwrap_or_default().to_owned())
     };
@@ -41,9 +30,7 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
         assert!(line.contains("the agent does not run"), "{line}");
     }
     let daemon = node.daemon();
-    daemon.eventually("the agent has the VM", |state| {
-        state["vms"][0]["vmid"] == 101
-    });
+    daemon.eventually("the agent has the VM", |state| state["vms"][0]["vmid"] == 101);
     assert_eq!(node.agent(["status"]).code, Some(0));
     daemon.signal(Signal::SIGSTOP);
     eventually("status reports the hang", || {
@@ -57,9 +44,7 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
         assert!(run.stderr.contains("systemctl restart"), "{run:?}");
     }
     daemon.signal(Signal::SIGCONT);
-    eventually("the agent continues", || {
-        node.agent(["status"]).code == Some(0)
-    });
+    eventually("the agent continues", || node.agent(["status"]).code == Some(0));
     daemon.crash();
     for (code, line) in first_lines(&node) {
         assert_eq!(code, Some(3), "{line}");
@@ -76,11 +61,7 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
 fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
     let node = Node::with([
         Vm::new(101).cores(2).vcpus(2).cpu(2.0),
-        Vm::new(102)
-            .cores(2)
-            .vcpus(2)
-            .cpu(2.0)
-            .tags("autoscale-steps"),
+        Vm::new(102).cores(2).vcpus(2).cpu(2.0).tags("autoscale-steps"),
     ]);
     node.write_config(&format!("{QUICK}  steps: {{policy: threshold}}\n"));
     let daemon = node.daemon();
@@ -90,22 +71,16 @@ fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
             run.code == Some(3) && run.stdout.contains("at maximum, wants about")
         });
     }
-    eventually("status asks for attention", || {
-        node.agent(["status"]).code == Some(3)
+    eventually("status asks for attention", || node.agent(["status"]).code == Some(3));
+    eventually_within(std::time::Duration::from_secs(300), "both are events and problems", || {
+        let history = node.agent(["history"]).stdout;
+        let doctor = node.agent(["doctor"]).stdout;
+        ["VM 101", "VM 102"].iter().all(|vm| {
+            let is_reported =
+                |line: &str| line.contains(vm) && line.contains("can have at most 2 cores");
+            history.lines().any(is_reported) && doctor.lines().any(is_reported)
+        })
     });
-    eventually_within(
-        std::time::Duration::from_secs(300),
-        "both are events and problems",
-        || {
-            let history = node.agent(["history"]).stdout;
-            let doctor = node.agent(["doctor"]).stdout;
-            ["VM 101", "VM 102"].iter().all(|vm| {
-                let is_reported =
-                    |line: &str| line.contains(vm) && line.contains("can have at most 2 cores");
-                history.lines().any(is_reported) && doctor.lines().any(is_reported)
-            })
-        },
-    );
     drop(daemon);
 }
 
@@ -114,9 +89,7 @@ fn the_last_change_shows_after_a_restart() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(3.0)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    daemon.eventually("a change was made", |state| {
-        state["vms"][0]["cpu"]["outcome"] == "applied"
-    });
+    daemon.eventually("a change was made", |state| state["vms"][0]["cpu"]["outcome"] == "applied");
     daemon.stop();
     std::fs::remove_file(node.path("run/vm-autoscale/state.json")).unwrap();
     node.set_load(101, |load| load.cpu = 0.1.into());
@@ -134,13 +107,7 @@ fn small(scenario: &mut Scenario) {
 
 #[test]
 fn a_guest_that_reports_more_than_it_uses_starves_no_neighbour() {
-    let vm = |id| {
-        Vm::new(id)
-            .memory(8 * 1024)
-            .balloon(1536)
-            .set("shares", 0)
-            .uses_memory(900.0)
-    };
+    let vm = |id| Vm::new(id).memory(8 * 1024).balloon(1536).set("shares", 0).uses_memory(900.0);
     let liar = vm(101).guest(|guest| guest.reports_mib = Some(7000.0));
     // The node has capacity for both VMs as they are, but not for the need that VM 101 reports.
     let node = Node::shaped(
@@ -163,10 +130,7 @@ fn a_guest_that_reports_more_than_it_uses_starves_no_neighbour() {
         });
     }
     let given = node.vm(101).balloon_mib;
-    assert!(
-        given <= 3600,
-        "{given} MiB for a guest that uses 1100 and reports 7000"
-    );
+    assert!(given <= 3600, "{given} MiB for a guest that uses 1100 and reports 7000");
     assert_eq!(node.vm(102).oom_kills, 0);
 }
 
@@ -188,9 +152,7 @@ fn memory_that_is_available_and_committed_is_reported_with_both_numbers() {
     let more = format!("{QUICK}    memory: {{min: 3GiB}}\nhost: {{memory_overcommit: 2}}\n");
     node.write_config(&more);
     daemon.signal(Signal::SIGHUP);
-    eventually("the VM has its minimum", || {
-        node.vm(101).balloon_mib >= 3 * 1024
-    });
+    eventually("the VM has its minimum", || node.vm(101).balloon_mib >= 3 * 1024);
 }
 
 #[test]
@@ -202,31 +164,20 @@ fn a_change_that_cannot_be_made_for_long_is_a_problem() {
     node.write("etc/pve/vm-autoscale/vms", "");
     let daemon = node.daemon();
     let text = "the agent cannot make a necessary change of the VM's CPU";
-    eventually_within(
-        std::time::Duration::from_secs(300),
-        "the agent reports it",
-        || daemon.log().contains(text),
-    );
-    assert_eq!(
-        node.vm(101).vcpus,
-        1,
-        "nothing is changed without a baseline"
-    );
+    eventually_within(std::time::Duration::from_secs(300), "the agent reports it", || {
+        daemon.log().contains(text)
+    });
+    assert_eq!(node.vm(101).vcpus, 1, "nothing is changed without a baseline");
     assert_eq!(daemon.log().matches(text).count(), 1);
     let doctor = node.agent(["doctor"]);
-    assert!(
-        doctor.code == Some(3) && doctor.stdout.contains(text),
-        "{doctor:?}"
-    );
+    assert!(doctor.code == Some(3) && doctor.stdout.contains(text), "{doctor:?}");
 }
 
 /// A node with a VM whose CPU usage only `pvesh` can report.
 fn node_with_unmeasurable_vm() -> Node {
     let node = Node::with([Vm::new(101)]);
     let file = "sys/fs/cgroup/qemu.slice/101.scope/cpu.stat";
-    node.control(&Command::LeaveAlone {
-        files: vec![file.into()],
-    });
+    node.control(&Command::LeaveAlone { files: vec![file.into()] });
     node.write(file, "");
     node.write_config("");
     node

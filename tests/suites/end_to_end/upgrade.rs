@@ -100,33 +100,19 @@ fn upgraded(release: &Path) -> Node {
         let files = entries(&release.join("node/etc/pve/nodes/pve1").join(kind));
         (files.into_iter()).map(|file| (stem(&file).parse::<u32>().unwrap(), read(&file)))
     };
-    let node = Node::shaped(
-        |scenario| {
-            scenario.vms.extend(guests("qemu-server").map(|(id, text)| {
-                let config = Some(text);
-                (
-                    id,
-                    VmSpec {
-                        config,
-                        guest: GuestSpec::with_udev_rule(),
-                        ..VmSpec::default()
-                    },
-                )
-            }));
-            scenario
-                .containers
-                .extend(guests("lxc").map(|(id, config)| {
-                    (
-                        id,
-                        ContainerSpec {
-                            config,
-                            ..ContainerSpec::default()
-                        },
-                    )
+    let node =
+        Node::shaped(
+            |scenario| {
+                scenario.vms.extend(guests("qemu-server").map(|(id, text)| {
+                    let config = Some(text);
+                    (id, VmSpec { config, guest: GuestSpec::with_udev_rule(), ..VmSpec::default() })
                 }));
-        },
-        [],
-    );
+                scenario.containers.extend(guests("lxc").map(|(id, config)| {
+                    (id, ContainerSpec { config, ..ContainerSpec::default() })
+                }));
+            },
+            [],
+        );
     for directory in [DATA, SHARED] {
         copy(&release.join("node").join(directory), &node.path(directory));
     }
@@ -134,9 +120,7 @@ fn upgraded(release: &Path) -> Node {
     let (config, _) = config.split_once("notify:").unwrap();
     let append = format!("(cat; echo) >>{}", node.path("delivered").display());
     let channel = json!({"type": "command", "program": "/bin/sh", "args": ["-c", append]});
-    node.write_config(&format!(
-        "{config}notify: {{channels: {{phone: {channel}}}}}\n"
-    ));
+    node.write_config(&format!("{config}notify: {{channels: {{phone: {channel}}}}}\n"));
     node
 }
 
@@ -156,17 +140,12 @@ fn events_in(value: &Value) -> BTreeSet<(String, String)> {
 
 /// The events in the complete lines of `files`.
 fn events_of(files: &[PathBuf]) -> BTreeSet<(String, String)> {
-    let texts = files
-        .iter()
-        .filter_map(|file| fs::read_to_string(file).ok());
+    let texts = files.iter().filter_map(|file| fs::read_to_string(file).ok());
     let values = |text: String| -> Vec<Value> {
         let lines = text.lines().map(serde_json::from_str);
         lines.filter_map(Result::ok).collect()
     };
-    texts
-        .flat_map(values)
-        .flat_map(|value| events_in(&value))
-        .collect()
+    texts.flat_map(values).flat_map(|value| events_in(&value)).collect()
 }
 
 fn history_is_whole(node: &Node, release: &Path) {
@@ -186,9 +165,7 @@ fn history_is_whole(node: &Node, release: &Path) {
 /// The lines of a guest's configuration without its tags, which a release removes.
 fn untagged(config: &str) -> BTreeSet<&str> {
     let lines = config.lines();
-    lines
-        .filter(|line| !line.is_empty() && !line.starts_with("tags:"))
-        .collect()
+    lines.filter(|line| !line.is_empty() && !line.starts_with("tags:")).collect()
 }
 
 #[test]
@@ -208,10 +185,7 @@ fn all_that_a_release_stored_opens() {
             for line in then.as_array_mut().unwrap() {
                 line.as_object_mut().unwrap().remove("unseen");
             }
-            assert!(
-                then[0].is_object() && contains(&now["lines"], &then),
-                "{now}\n{then}"
-            );
+            assert!(then[0].is_object() && contains(&now["lines"], &then), "{now}\n{then}");
         }
 
         // The node and the cluster are paused, with their reasons, and can be resumed without a daemon.
@@ -256,10 +230,7 @@ fn all_that_a_release_stored_opens() {
         let shared = release.join("node").join(SHARED);
         for mark in entries(&shared.join("released")) {
             let mut managed = status["vms"].as_array().unwrap().iter();
-            assert!(
-                !managed.any(|vm| vm["vmid"] == parse(stem(&mark))),
-                "{status:#}"
-            );
+            assert!(!managed.any(|vm| vm["vmid"] == parse(stem(&mark))), "{status:#}");
         }
 
         // Each guest gets the configured options and notes back.
@@ -275,11 +246,7 @@ fn all_that_a_release_stored_opens() {
         let unfinished = entries(&data.join("releases"));
         for owners in entries(&release.join("owners")) {
             let id = stem(&owners);
-            let kind = if id.starts_with('2') {
-                "lxc"
-            } else {
-                "qemu-server"
-            };
+            let kind = if id.starts_with('2') { "lxc" } else { "qemu-server" };
             let config = || node.read(&format!("etc/pve/nodes/pve1/{kind}/{id}.conf"));
             if config().contains("tags: autoscale")
                 && !unfinished.iter().any(|file| stem(file) == id)
@@ -302,9 +269,7 @@ fn all_that_a_release_stored_opens() {
 #[test]
 fn the_pressure_events_the_failover_figures_and_the_weekly_files_of_0_3_0_open() {
     let mut releases = releases().into_iter();
-    let release = releases
-        .find(|release| release.ends_with("4b68b722"))
-        .unwrap();
+    let release = releases.find(|release| release.ends_with("4b68b722")).unwrap();
     let root = tempfile::tempdir().unwrap();
     copy(&release.join("node"), root.path());
     let shared = root.path().join(SHARED);
@@ -325,9 +290,7 @@ fn the_pressure_events_the_failover_figures_and_the_weekly_files_of_0_3_0_open()
 
     let history = Reader::open(&root.path().join(DATA).join("history.db")).unwrap();
     let vm = "101".parse().unwrap();
-    let [cpu, memory] = history
-        .pressure_events(vm, Moment::default(), next)
-        .unwrap();
+    let [cpu, memory] = history.pressure_events(vm, Moment::default(), next).unwrap();
     assert_eq!((cpu.len(), memory.len()), (1, 2));
 }
 
@@ -350,10 +313,7 @@ fn pause_release_and_prepare_need_no_daemon() {
     let node = Node::with([Vm::new(101), Vm::new(102).without_hotplug()]);
     node.write_config("");
     node.agent(["pause", "--reason", "no agent"]).succeeded();
-    assert!(
-        node.read("var/lib/vm-autoscale/pause.json")
-            .contains("no agent")
-    );
+    assert!(node.read("var/lib/vm-autoscale/pause.json").contains("no agent"));
     let resumed = run_json(&node, "resume").succeeded().json();
     assert_eq!(resumed["was_paused"], true);
     node.agent(["release", "101"]).succeeded();
@@ -362,10 +322,7 @@ fn pause_release_and_prepare_need_no_daemon() {
     let history = run_json(&node, "history").json();
     let commands = history.as_array().unwrap().iter();
     let commands = commands.filter_map(|event| event["order"]["command"].as_str());
-    assert_eq!(
-        Vec::from_iter(commands),
-        ["pause", "resume", "release", "prepare"]
-    );
+    assert_eq!(Vec::from_iter(commands), ["pause", "resume", "release", "prepare"]);
 }
 
 #[test]
@@ -400,24 +357,13 @@ fn a_file_of_a_later_format_is_named_and_stays_as_it_is() {
     }
     let daemon = node.daemon();
     daemon.eventually("the agent counts the files as a pause", |state| {
-        state["pause"]["by"]
-            .as_str()
-            .is_some_and(|by| by.contains("unknown format"))
+        state["pause"]["by"].as_str().is_some_and(|by| by.contains("unknown format"))
     });
-    for command in [
-        "pause",
-        "resume",
-        "pause --cluster",
-        "resume --cluster",
-        "hint 101 --cpu 2",
-    ] {
+    for command in ["pause", "resume", "pause --cluster", "resume --cluster", "hint 101 --cpu 2"] {
         let run = node.agent(command.split(' '));
         assert_eq!(run.code, Some(1), "{command}: {run:?}");
     }
-    assert!(
-        node.conf(101).contains("autoscale"),
-        "an unknown request was carried out"
-    );
+    assert!(node.conf(101).contains("autoscale"), "an unknown request was carried out");
     node.agent(["release", "101"]);
     node.agent(["release", "102"]);
     let doctor = run_json(&node, "doctor").stdout;
@@ -428,8 +374,5 @@ fn a_file_of_a_later_format_is_named_and_stays_as_it_is() {
         assert!(doctor.contains(&named), "{file}: {doctor}");
     }
     let history = node.agent(["history"]).succeeded();
-    assert!(
-        history.stderr.contains("1 event of an unknown format"),
-        "{history:?}"
-    );
+    assert!(history.stderr.contains("1 event of an unknown format"), "{history:?}");
 }

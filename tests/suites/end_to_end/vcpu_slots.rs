@@ -63,9 +63,7 @@ fn kill_after(library: &Path, step: u32, from: u32, to: u32) -> bool {
         ("STRIKE_STEPS", "1".into()),
         ("STRIKE_ROOT", node.root().into()),
     ]);
-    eventually("the agent is dead or done", || {
-        !daemon.is_alive() || has_settled_at(&node, to)
-    });
+    eventually("the agent is dead or done", || !daemon.is_alive() || has_settled_at(&node, to));
     let was_killed = !daemon.is_alive();
     drop(daemon);
 

@@ -26,12 +26,7 @@ fn next(node: &Node, option: &str) -> Option<String> {
 
 /// The arguments that let a stock VM grow by 8 GiB.
 pub(crate) fn device() -> Device {
-    Device::for_growth(
-        &VmConfig::parse("memory: 4096"),
-        Mib::gib(8),
-        USUAL_ADDRESS_BITS,
-    )
-    .unwrap()
+    Device::for_growth(&VmConfig::parse("memory: 4096"), Mib::gib(8), USUAL_ADDRESS_BITS).unwrap()
 }
 
 fn has_device(node: &Node) -> bool {
@@ -64,9 +59,7 @@ fn a_grown_guest_gets_its_memory_again_after_a_reboot() {
     let size = node.vm(101).requested_mib;
     node.reboot_inside(101);
     eventually("the guest boots", || node.vm(101).plugged_mib == 0);
-    eventually("the memory is online again", || {
-        node.vm(101).total_mib > 3800.0 + size as f64
-    });
+    eventually("the memory is online again", || node.vm(101).total_mib > 3800.0 + size as f64);
     assert_eq!(node.vm(101).oom_kills, 0);
 }
 
@@ -102,9 +95,7 @@ fn the_balloon_moves_beside_a_rest_and_never_makes_up_for_it() {
 
     // The rest is gone after a reset, and the balloon stays.
     node.reboot_inside(101);
-    eventually("the guest has nothing plugged", || {
-        node.vm(101).plugged_mib == 0
-    });
+    eventually("the guest has nothing plugged", || node.vm(101).plugged_mib == 0);
     node.await_boot(101);
     node.rise_to(6000.0);
     assert_no_alarm(&daemon);
@@ -117,9 +108,7 @@ fn a_guest_with_a_rest_grows_again_and_gives_the_rest_up_when_it_can() {
     eventually("the rest is marked", || node.vm(101).requested_mib == 2);
     node.rise_to(6500.0);
     node.fall();
-    eventually("the rest is marked again", || {
-        node.vm(101).requested_mib == 2
-    });
+    eventually("the rest is marked again", || node.vm(101).requested_mib == 2);
     node.behave(101, |guest| guest.slab_mib = 0);
     eventually("the rest is unplugged", || {
         let vm = node.vm(101);
@@ -145,20 +134,16 @@ fn a_plug_during_a_migration_is_no_error_and_follows_right_afterwards() {
     node.speed(1.0);
     node.set_conf(101, "lock", Some("migrate"));
     node.set_load(101, |load| load.memory_mib = Curve::Constant(3700.0));
-    eventually("the agent asks for memory", || {
-        node.vm(101).requested_mib > 0
-    });
+    eventually("the agent asks for memory", || node.vm(101).requested_mib > 0);
     // The change ends after ten seconds.
     daemon.await_decisions(12);
     assert_eq!(node.vm(101).plugged_mib, 0);
 
     node.set_conf(101, "lock", None);
     // The driver itself would wait for 50 s.
-    eventually_within(
-        std::time::Duration::from_secs(25),
-        "the memory is plugged",
-        || node.vm(101).plugged_mib > 0,
-    );
+    eventually_within(std::time::Duration::from_secs(25), "the memory is plugged", || {
+        node.vm(101).plugged_mib > 0
+    });
     assert_no_alarm(&daemon);
 }
 
@@ -172,9 +157,7 @@ fn a_reboot_inside_during_a_plug_is_no_refusal() {
     // The lock keeps the plug from ending before the reboot.
     node.set_conf(101, "lock", Some("migrate"));
     node.set_load(101, |load| load.memory_mib = Curve::Constant(3700.0));
-    eventually("the agent asks for memory", || {
-        node.vm(101).requested_mib > 0
-    });
+    eventually("the agent asks for memory", || node.vm(101).requested_mib > 0);
     node.reboot_inside(101);
     node.set_conf(101, "lock", None);
     eventually("the guest has booted and plugged", || {
@@ -188,9 +171,7 @@ fn a_reboot_inside_during_a_plug_is_no_refusal() {
 fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
     let node = Node::shaped(
         |scenario| {
-            scenario
-                .others
-                .insert("pve2".to_owned(), Default::default());
+            scenario.others.insert("pve2".to_owned(), Default::default());
         },
         [],
     );
@@ -201,9 +182,7 @@ fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
     daemon.eventually("the node is counted", |state| can_start(state).is_some());
     let before = can_start(&daemon.state().unwrap()).unwrap();
     node.begin_migration(101, 1.0, Some(10240));
-    daemon.eventually("the VM counts", |state| {
-        can_start(state) < Some(before - 9000.0)
-    });
+    daemon.eventually("the VM counts", |state| can_start(state) < Some(before - 9000.0));
 }
 
 #[test]
@@ -211,15 +190,10 @@ fn an_auto_ballooned_vm_loses_its_minimum_before_anything_is_plugged() {
     let node = Node::with([stock().balloon(3800)]);
     let _daemon = node.with_virtio_mem();
     eventually("the guest is tested", || node.vm(101).requested_mib > 0);
-    assert_eq!(
-        [next(&node, "balloon"), next(&node, "shares")],
-        [None, None]
-    );
+    assert_eq!([next(&node, "balloon"), next(&node, "shares")], [None, None]);
     // A new minimum is no size, so the VM goes on growing.
     node.qm(["set", "101", "--balloon", "2048"]).succeeded();
-    eventually("the agent takes over again", || {
-        next(&node, "balloon").is_none()
-    });
+    eventually("the agent takes over again", || next(&node, "balloon").is_none());
     node.rise_to(5000.0);
     assert_eq!(next(&node, "memory").as_deref(), Some("4096"));
 }
@@ -227,9 +201,7 @@ fn an_auto_ballooned_vm_loses_its_minimum_before_anything_is_plugged() {
 #[test]
 fn a_pause_unplugs_unused_growth_and_puts_the_oom_score_back() {
     let (node, daemon) = grown(stock(), 6000.0);
-    eventually("the OOM killer would end the grown VM", || {
-        node.oom_score(101) == "990"
-    });
+    eventually("the OOM killer would end the grown VM", || node.oom_score(101) == "990");
     reload(&node, &daemon, &FILE.replace("down: 3s", "down: 1h"));
     node.fall();
     daemon.eventually("the agent has seen the fall", |state| {
@@ -266,10 +238,7 @@ fn a_release_unplugs_what_the_guest_does_not_need() {
 fn a_release_during_a_job_keeps_the_score_and_ends_after_the_job() {
     let (node, daemon) = grown(stock(), 6000.0);
     let run = node.agent(["release", "101"]);
-    assert!(
-        run.code == Some(3) && run.stderr.contains("is not released yet"),
-        "{run:?}"
-    );
+    assert!(run.code == Some(3) && run.stderr.contains("is not released yet"), "{run:?}");
     daemon.await_decisions(3);
     assert_eq!(node.oom_score(101), "990");
     assert_eq!(node.vm(101).oom_kills, 0);
@@ -289,10 +258,7 @@ pub(crate) fn with_device(vm: Vm) -> Node {
 #[ignore = "slow: waits for the test of the device to fail for good"]
 fn a_guest_in_which_virtio_mem_has_never_worked_keeps_its_options() {
     let guests = [
-        (
-            stock().guest(|guest| guest.virtio_mem_driver = false),
-            "no working driver",
-        ),
+        (stock().guest(|guest| guest.virtio_mem_driver = false), "no working driver"),
         (stock().without("agent"), "leaves plugged memory offline"),
     ];
     let nodes = guests.map(|(vm, why)| {
@@ -324,9 +290,7 @@ fn with_the_method_in_the_file_every_screen_names_a_missing_driver() {
     let line = "memory can reach 4 of the 12 GiB that you allow: the guest has no working driver for virtio-mem";
     daemon.says(line);
     eventually("doctor agrees", || {
-        node.agent(["doctor", "101"])
-            .stdout
-            .contains("no working driver")
+        node.agent(["doctor", "101"]).stdout.contains("no working driver")
     });
     assert!(has_device(&node));
 }
@@ -345,8 +309,7 @@ fn an_option_that_does_not_go_with_the_device_takes_it_out_before_the_next_start
     let node = with_device(stock().tags("autoscale"));
     node.write_config("");
     let daemon = node.daemon();
-    node.qm(["set", "101", "--cpu", "kvm64,phys-bits=36"])
-        .succeeded();
+    node.qm(["set", "101", "--cpu", "kvm64,phys-bits=36"]).succeeded();
     eventually("the device is taken out", || !has_device(&node));
     daemon.says("too few address bits for virtio-mem");
     node.qm(["reboot", "101"]).succeeded();
@@ -360,8 +323,7 @@ fn a_ceiling_stays_until_the_admin_replaces_it_as_the_manual_says() {
     daemon.says("memory can reach 8 of the 12 GiB that you allow");
     assert!(!has_device(&node));
 
-    node.qm("set 101 --memory 4096 --delete balloon,shares".split(' '))
-        .succeeded();
+    node.qm("set 101 --memory 4096 --delete balloon,shares".split(' ')).succeeded();
     eventually("the device is pending", || has_device(&node));
     node.qm(["reboot", "101"]).succeeded();
     node.await_boot(101);
@@ -375,14 +337,8 @@ fn a_preparation_names_the_price_of_the_device() {
     node.write_config(&FILE.replace("prepare: true, ", ""));
     let daemon = node.daemon();
     daemon.eventually("the agent runs", |_| true);
-    let done = node
-        .agent(["prepare", "101", "--yes", "--terraform"])
-        .stdout;
-    for price in [
-        "only root can change `args`",
-        "snapshot with RAM",
-        "kvm_arguments",
-    ] {
+    let done = node.agent(["prepare", "101", "--yes", "--terraform"]).stdout;
+    for price in ["only root can change `args`", "snapshot with RAM", "kvm_arguments"] {
         assert!(done.contains(price), "{done}");
     }
     assert!(next(&node, "args").unwrap().starts_with("-m maxmem=128G "));

@@ -41,9 +41,7 @@ fn a_guest_with_large_memory_blocks_grows_by_less_than_a_block() {
     node.qm(["reboot", "101"]).succeeded();
     daemon.says("memory can reach the ");
     reload(&node, &daemon, &file.replace("min: 100%", "min: 66048MiB"));
-    eventually("the guest has 512 MiB more", || {
-        node.vm(101).plugged_mib == 512
-    });
+    eventually("the guest has 512 MiB more", || node.vm(101).plugged_mib == 512);
     assert_no_alarm(&daemon);
 }
 
@@ -72,10 +70,7 @@ fn a_guest_that_reboots_without_quorum_grows() {
 
 #[test]
 fn a_service_above_the_configured_memory_survives_a_power_cycle() {
-    let (node, daemon) = grown(
-        stock().guest(|guest| guest.onlines_virtio_mem = true),
-        7000.0,
-    );
+    let (node, daemon) = grown(stock().guest(|guest| guest.onlines_virtio_mem = true), 7000.0);
     daemon.eventually("the agent has seen the service", |state| {
         state["vms"][0]["memory"]["need"].as_f64() > Some(7000.0)
     });
@@ -87,8 +82,7 @@ fn a_service_above_the_configured_memory_survives_a_power_cycle() {
     node.qm(["shutdown", "101"]).succeeded();
     node.qm(["start", "101"]).succeeded();
     eventually("the service runs", || {
-        node.running_vm(101)
-            .is_some_and(|vm| vm.memory_used_mib >= 7000.0)
+        node.running_vm(101).is_some_and(|vm| vm.memory_used_mib >= 7000.0)
     });
     let vm = node.vm(101);
     assert_eq!((vm.oom_kills, vm.memory_mib), (0, 4096), "{}", daemon.log());
@@ -115,9 +109,7 @@ fn no_screen_promises_the_range_of_a_guest_that_leaves_memory_offline() {
 #[ignore = "slow: waits until the request has been unanswered for a minute"]
 fn every_screen_names_a_stalled_driver_until_it_plugs_again() {
     let (node, daemon) = grown(stock(), 4500.0);
-    eventually("the device can plug more", || {
-        node.vm(101).plugged_mib < 8000
-    });
+    eventually("the device can plug more", || node.vm(101).plugged_mib < 8000);
     await_rest(&node);
     node.behave(101, |guest| guest.virtio_mem_driver = false);
     reload(&node, &daemon, &FILE.replace("min: 100%", "min: 300%"));
@@ -126,15 +118,11 @@ fn every_screen_names_a_stalled_driver_until_it_plugs_again() {
     for screen in [&["doctor", "101"][..], &["status"], &["explain", "101"]] {
         eventually(&format!("{screen:?} names the driver"), || {
             let text = node.agent(screen).stdout;
-            Vec::from_iter(text.split_whitespace())
-                .join(" ")
-                .contains(problem)
+            Vec::from_iter(text.split_whitespace()).join(" ").contains(problem)
         });
     }
     node.behave(101, |guest| guest.virtio_mem_driver = true);
     eventually("the problem is over", || {
-        node.agent(["doctor", "101"])
-            .stdout
-            .contains("can reach the 12 GiB that you allow.")
+        node.agent(["doctor", "101"]).stdout.contains("can reach the 12 GiB that you allow.")
     });
 }

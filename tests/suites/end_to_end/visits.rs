@@ -14,10 +14,7 @@ const INTERVAL: &str = "guest-stats-polling-interval";
 /// A VM of 4 GiB with a ceiling of 8 GiB.
 fn can_grow(id: u32) -> Vm {
     let vm = Vm::new(id).without_hotplug().cores(2).memory(8192);
-    vm.balloon(4096)
-        .set("shares", 0)
-        .uses_memory(2400.0)
-        .cpu(0.0)
+    vm.balloon(4096).set("shares", 0).uses_memory(2400.0).cpu(0.0)
 }
 
 /// An agent with this `check_interval` that has measured all VMs.
@@ -26,9 +23,7 @@ fn agent(node: &Node, check_interval: &str) -> Daemon {
         "check_interval: {check_interval}\nprofiles: {{default: {{memory: {{max: 8GiB}}}}}}\n"
     ));
     let daemon = node.daemon();
-    daemon.eventually("the need is known", |state| {
-        state["vms"][0]["memory"]["need"].is_number()
-    });
+    daemon.eventually("the need is known", |state| state["vms"][0]["memory"]["need"].is_number());
     daemon
 }
 
@@ -109,14 +104,10 @@ fn an_idle_vm_is_left_alone_but_stays_measured_and_a_pause_is_seen_at_once() {
     let node = Node::with([can_grow(101).up_for(3600.0)]);
     let daemon = agent(&node, "1s");
     eventually("the monitor rests", || {
-        node.monitor_requests(|| daemon.await_decisions(12))
-            .is_empty()
+        node.monitor_requests(|| daemon.await_decisions(12)).is_empty()
     });
     let memory = &daemon.state().unwrap()["vms"][0]["memory"];
-    assert!(
-        memory["need"].is_number() && !memory.to_string().contains("unmeasured"),
-        "{memory}"
-    );
+    assert!(memory["need"].is_number() && !memory.to_string().contains("unmeasured"), "{memory}");
 
     let requests = node.monitor_requests(|| {
         node.qm(["suspend", "101"]).succeeded();

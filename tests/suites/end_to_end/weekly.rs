@@ -35,9 +35,7 @@ impl Hook {
         let mut stream = BufReader::new(accepted.unwrap().0);
         let head = (&mut stream).lines().map(Result::unwrap);
         let head = Vec::from_iter(head.take_while(|line| !line.is_empty()));
-        let length = head
-            .iter()
-            .find_map(|it| it.strip_prefix("content-length: "));
+        let length = head.iter().find_map(|it| it.strip_prefix("content-length: "));
         let mut body = vec![0; length.unwrap().parse().unwrap()];
         stream.read_exact(&mut body).unwrap();
         let answer = b"HTTP/1.1 204 No Content\r\n\r\n";
@@ -51,31 +49,20 @@ fn a_new_setting_waits_for_its_day_and_a_missed_day_is_made_up_for() {
     let (node, hook) = (Node::with([Vm::new(101).without("tags")]), Hook::new());
     // Without the sampler, the summary does not wait for the first report.
     let settings = hook.settings(", events: [weekly]");
-    node.write_config(&format!(
-        "check_interval: 1s\nhistory: {{all_guests: false}}\n{settings}"
-    ));
+    node.write_config(&format!("check_interval: 1s\nhistory: {{all_guests: false}}\n{settings}"));
     let daemon = node.daemon();
     eventually("the schedule has begun", || node.path(MARKER).exists());
     assert!(!daemon.log().contains("weekly summary"), "{}", daemon.log());
     daemon.stop();
 
-    node.write(
-        MARKER,
-        r#"{"after": "2020-01-01T00:00:00Z", "starved": []}"#,
-    );
+    node.write(MARKER, r#"{"after": "2020-01-01T00:00:00Z", "starved": []}"#);
     let daemon = node.daemon();
     let event = &hook.next()["events"][0];
     assert_eq!(event["event"], "weekly");
     assert_eq!(event["missing"][0]["why"], "not_sampled");
     daemon.says("weekly summary");
-    eventually("the summary is noted", || {
-        !node.read(MARKER).contains("2020")
-    });
-    assert!(
-        !node
-            .read("var/lib/vm-autoscale/history.jsonl")
-            .contains("weekly")
-    );
+    eventually("the summary is noted", || !node.read(MARKER).contains("2020"));
+    assert!(!node.read("var/lib/vm-autoscale/history.jsonl").contains("weekly"));
 }
 
 #[test]
@@ -98,11 +85,7 @@ fn the_test_sends_the_summary_now_without_an_agent_and_notes_nothing() {
 
     let checked = node.agent(["check-config", "--output-format", "json"]);
     let checked = checked.succeeded().stdout;
-    for shown in [
-        "monday 08:00",
-        "notify.channels.hook.type",
-        "[warning, error]",
-    ] {
+    for shown in ["monday 08:00", "notify.channels.hook.type", "[warning, error]"] {
         assert!(checked.contains(shown), "{checked}");
     }
     assert!(!checked.contains("127.0.0.1"), "{checked}");

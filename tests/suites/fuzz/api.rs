@@ -100,15 +100,7 @@ impl Agent {
         let socket = root.layout.api_socket();
         let opened = runtime.block_on(async { Server::open(&socket, sources, &feed) });
         let (server, requests) = opened.expect("a socket");
-        Self {
-            peer,
-            _server: server,
-            _feed: feed,
-            requests,
-            socket,
-            runtime,
-            _root: root,
-        }
+        Self { peer, _server: server, _feed: feed, requests, socket, runtime, _root: root }
     }
 
     fn ask(&mut self, data: &[u8]) {
@@ -121,9 +113,7 @@ impl Agent {
             }
         };
         let client = async {
-            let mut stream = UnixStream::connect(socket)
-                .await
-                .expect("the server listens");
+            let mut stream = UnixStream::connect(socket).await.expect("the server listens");
             // The server may answer and close before it has read all.
             let _ = stream.write_all(&request(data)).await;
             let mut begin = [0; 7];
@@ -161,14 +151,7 @@ fn request(data: &[u8]) -> Vec<u8> {
         None => (&b"GET"[..], first),
     };
     let length = format!("Host: localhost\r\nContent-Length: {}\r\n", body.len());
-    let mut request = [
-        method,
-        b" /api/v1/",
-        path,
-        b" HTTP/1.1\r\n",
-        length.as_bytes(),
-    ]
-    .concat();
+    let mut request = [method, b" /api/v1/", path, b" HTTP/1.1\r\n", length.as_bytes()].concat();
     let framing = ["transfer-encoding", "content-length", "expect"];
     for line in lines {
         let text = String::from_utf8_lossy(line).to_lowercase();

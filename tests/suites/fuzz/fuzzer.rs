@@ -2,10 +2,7 @@
 //! `tests/suites/fuzz/run` builds and drives it.
 
 #![no_main]
-#![allow(
-    clippy::expect_used,
-    reason = "a fuzzer may end where what it needs is missing"
-)]
+#![allow(clippy::expect_used, reason = "a fuzzer may end where what it needs is missing")]
 
 mod targets;
 

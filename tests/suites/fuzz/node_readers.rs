@@ -58,10 +58,8 @@ pub(super) fn ask_pvedaemon(data: &[u8]) {
     let root = Root::new();
     let socket = root.layout.root().join("pvedaemon");
     let listener = UnixListener::bind(&socket).expect("a socket in a new directory");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let access = Access::new(PveDaemon::new(Some(socket)));
     let ticket = Credential::Ticket("PVE:alice@pve:6B0E1F5E::c2ln".to_owned());
     std::thread::scope(|scope| {
@@ -75,9 +73,7 @@ pub(super) fn ask_pvedaemon(data: &[u8]) {
             let vm = VmId::try_from(101).expect("101 is a VMID");
             let right = Right::on_vm(vm, &["VM.Audit"]);
             match question % 3 {
-                0 => drop(black_box(
-                    access.require_right(&ticket, "::1", &right, true).await,
-                )),
+                0 => drop(black_box(access.require_right(&ticket, "::1", &right, true).await)),
                 1 => drop(black_box(access.visible(&ticket, "::1").await)),
                 _ => drop(black_box(access.renew(&ticket, "::1").await)),
             }
@@ -92,24 +88,13 @@ pub(super) fn read_kernel(data: &[u8]) {
     for name in ["stat", "meminfo", "cpuinfo", "pressure/cpu"] {
         root.put(&root.layout.proc().join(name), data);
     }
-    for name in [
-        "cpu.stat",
-        "cpu.max",
-        "memory.stat",
-        "memory.current",
-        "memory.swap.current",
-    ] {
+    for name in ["cpu.stat", "cpu.max", "memory.stat", "memory.current", "memory.swap.current"] {
         root.put(&root.layout.scope(vm).join(name), data);
     }
     let _ = black_box(CpuTimes::read(&root.layout.proc()));
     let _ = black_box(NodeMemory::read(&root.layout.proc()));
     let group = Cgroup::new(&root.layout, vm);
-    let _ = black_box((
-        group.cpu_stat(),
-        group.cpu_limit(),
-        group.memory(),
-        group.swapped(),
-    ));
+    let _ = black_box((group.cpu_stat(), group.cpu_limit(), group.memory(), group.swapped()));
     let _ = black_box(ladder::host_address_bits(&root.layout));
     read_container(&root, data);
 }
@@ -134,17 +119,9 @@ fn read_container(root: &Root, data: &[u8]) {
         root.put(&folder.join(name), table);
     }
     let group = ContainerCgroup::new(&root.layout, vm);
-    let _ = black_box((
-        group.run_state(),
-        group.cpus(),
-        group.growth_capacity(),
-        group.memory_limit(),
-    ));
-    let _ = black_box(
-        group
-            .memory()
-            .map(|memory| (memory.need(), memory.occupied())),
-    );
+    let _ =
+        black_box((group.run_state(), group.cpus(), group.growth_capacity(), group.memory_limit()));
+    let _ = black_box(group.memory().map(|memory| (memory.need(), memory.occupied())));
 }
 
 /// A monitor that answers every request with these bytes.
@@ -152,10 +129,8 @@ pub(super) fn talk_qmp(data: &[u8]) {
     let root = Root::new();
     let socket = root.layout.root().join("qmp");
     let listener = UnixListener::bind(&socket).expect("a socket in a new directory");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let (mut monitor, _) = listener.accept().expect("the agent connects");

@@ -83,10 +83,7 @@ fn read_shared(data: &[u8]) {
     let vm = VmId::try_from(101).expect("101 is a VMID");
     if let Ok(Some(facts)) = VmFacts::read(&files, vm) {
         let config = VmConfig::parse("cores: 4\nmemory: 4096\n");
-        black_box((
-            facts.matches_config(&config),
-            facts.learned().map(VmLearned::unpacked),
-        ));
+        black_box((facts.matches_config(&config), facts.learned().map(VmLearned::unpacked)));
     }
     let _ = black_box(AgentReport::read_all(&files));
     let _ = black_box(HaStatus::read(&files));
@@ -126,10 +123,7 @@ fn read_history(data: &[u8]) {
     let directory = root.layout.data_dir();
     let _ = black_box(events::resume(&directory));
     let _ = black_box(events::since(&directory, None));
-    let search = events::Search {
-        last: 10,
-        ..Default::default()
-    };
+    let search = events::Search { last: 10, ..Default::default() };
     let _ = black_box(events::latest(&directory, &search, |_| true));
 }
 
@@ -139,13 +133,9 @@ fn read_spool(data: &[u8]) {
     let spool = root.layout.data_dir();
     root.put(&spool.join("hook.jsonl"), data);
     let mut settings = notify::Settings::default();
-    let kind = notify::Kind::Command(notify::Command {
-        program: "/bin/true".into(),
-        args: Vec::new(),
-    });
-    settings
-        .channels
-        .insert("hook".to_owned(), notify::ChannelSettings::new(kind));
+    let kind =
+        notify::Kind::Command(notify::Command { program: "/bin/true".into(), args: Vec::new() });
+    settings.channels.insert("hook".to_owned(), notify::ChannelSettings::new(kind));
     // The runtime never runs, so nothing is sent.
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.expect("a runtime");
@@ -239,10 +229,7 @@ struct Root {
 impl Root {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        Self {
-            layout: Layout::new(dir.path()),
-            _dir: dir,
-        }
+        Self { layout: Layout::new(dir.path()), _dir: dir }
     }
 
     fn put(&self, path: &Path, data: &[u8]) {

@@ -2,11 +2,7 @@
 //!
 //! All other end-to-end tests are in the suite `end_to_end`, which `.ci/run gate end-to-end` runs.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod memory_growth;
 mod opted_out;

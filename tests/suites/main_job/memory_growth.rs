@@ -16,35 +16,26 @@ fn a_vm_grows_during_its_backup_and_the_file_follows_afterwards() {
     let node = Node::with([prepared(101)]);
     node.write_config("");
     let daemon = node.daemon();
-    daemon.eventually("the need is known", |state| {
-        state["vms"][0]["memory"]["need"].is_number()
-    });
+    daemon.eventually("the need is known", |state| state["vms"][0]["memory"]["need"].is_number());
     node.control(&Command::BeginBackup { vm: 101 });
-    eventually("the backup runs", || {
-        node.conf(101).contains("lock: backup")
-    });
+    eventually("the backup runs", || node.conf(101).contains("lock: backup"));
     let locked = node.conf(101);
 
     // The guest survives each step only after the scale-up for the one before.
     while node.vm(101).balloon_target_mib < 5000 {
         let has = node.vm(101).balloon_target_mib;
         eventually("the balloon is at rest", || node.vm(101).balloon_mib >= has);
-        node.set_load(101, |load| {
-            load.memory_mib = Curve::Constant(has as f64 - 600.0)
-        });
+        node.set_load(101, |load| load.memory_mib = Curve::Constant(has as f64 - 600.0));
         eventually("the VM grows", || node.vm(101).balloon_target_mib > has);
     }
     assert_eq!((node.vm(101).oom_kills, node.conf(101)), (0, locked));
     eventually("explain names the cause", || {
-        node.agent(["explain", "101"])
-            .stdout
-            .contains("the agent has added")
+        node.agent(["explain", "101"]).stdout.contains("the agent has added")
     });
 
     node.control(&Command::EndBackup { vm: 101 });
     eventually("the file has the size", || {
-        node.conf(101)
-            .contains(&format!("balloon: {}\n", node.vm(101).balloon_mib))
+        node.conf(101).contains(&format!("balloon: {}\n", node.vm(101).balloon_mib))
     });
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 }
@@ -61,8 +52,7 @@ fn a_container_grows_during_its_backup_and_the_file_follows_afterwards() {
 
     node.pct(["unlock", "200"]).succeeded();
     eventually("the file has the size", || {
-        node.ct_conf(200)
-            .contains(&format!("memory: {}\n", node.ct(200).memory_mib))
+        node.ct_conf(200).contains(&format!("memory: {}\n", node.ct(200).memory_mib))
     });
 }
 
@@ -82,11 +72,7 @@ fn the_advised_ceiling_fits_and_doctor_warns_when_it_has_ceased_to() {
     node.await_boot(101);
     let ceiling = node.vm(101).memory_mib;
     assert!((8192..=14 * 1024).contains(&ceiling), "{ceiling}");
-    let warns = || {
-        node.agent(["doctor", "101"])
-            .stdout
-            .contains("without asking")
-    };
+    let warns = || node.agent(["doctor", "101"]).stdout.contains("without asking");
     assert!(!warns());
 
     let later = neighbour(103).set("onboot", 1);
@@ -138,9 +124,7 @@ fn a_stop_takes_back_unused_growth() {
     // A stop leaves a guest alone whose last scale-up is still running.
     daemon.await_decisions(4);
     daemon.signal(nix::sys::signal::Signal::SIGTERM);
-    eventually("the guests have their sizes", || {
-        have_configured_sizes(&node)
-    });
+    eventually("the guests have their sizes", || have_configured_sizes(&node));
 }
 
 #[test]
@@ -158,8 +142,7 @@ fn the_range_line_says_what_the_node_can_back_until_the_neighbour_has_a_range() 
     daemon.eventually("the line names the step", |state| {
         line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. To get more, select the other VMs and give them `memory: {min: 50%}`")
     });
-    node.agent(["manage", "--all", "--min-memory", "50%"])
-        .succeeded();
+    node.agent(["manage", "--all", "--min-memory", "50%"]).succeeded();
     daemon.eventually("the range has memory behind it", |state| {
         line(state).contains("can reach the 4 GiB that you allow")
     });
@@ -170,34 +153,21 @@ fn a_scale_up_does_not_wait_for_the_lock_of_a_migration_and_its_end_is_no_error(
     let node = Node::with([prepared(101)]);
     node.write_config("");
     let daemon = node.daemon();
-    daemon.eventually("the need is known", |state| {
-        state["vms"][0]["memory"]["need"].is_number()
-    });
+    daemon.eventually("the need is known", |state| state["vms"][0]["memory"]["need"].is_number());
     let _migration = node.lock_config(101);
     node.set_conf(101, "lock", Some("migrate"));
     node.set_load(101, |load| load.memory_mib = Curve::Constant(1700.0));
     daemon.says("applied in");
-    assert!(
-        !daemon.log().contains("applied in 10 s"),
-        "{}",
-        daemon.log()
-    );
+    assert!(!daemon.log().contains("applied in 10 s"), "{}", daemon.log());
 
     // The migration ends right after the next scale-up has begun.
     let has = node.vm(101).balloon_target_mib;
-    node.set_load(101, |load| {
-        load.memory_mib = Curve::Constant(has as f64 - 600.0)
-    });
-    eventually("the VM grows again", || {
-        node.vm(101).balloon_target_mib > has
-    });
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(has as f64 - 600.0));
+    eventually("the VM grows again", || node.vm(101).balloon_target_mib > has);
     let there = node.path("etc/pve/nodes/pve2/qemu-server");
     std::fs::create_dir_all(&there).unwrap();
-    std::fs::rename(
-        node.path("etc/pve/nodes/pve1/qemu-server/101.conf"),
-        there.join("101.conf"),
-    )
-    .unwrap();
+    std::fs::rename(node.path("etc/pve/nodes/pve1/qemu-server/101.conf"), there.join("101.conf"))
+        .unwrap();
     node.control(&Command::Stop { vm: 101 });
     daemon.await_decisions(12);
     assert!(!daemon.log().contains("ERROR"), "{}", daemon.log());

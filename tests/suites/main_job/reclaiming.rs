@@ -46,10 +46,7 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
 
     for command in ["status", "report", "doctor"] {
         let text = node.agent([command]).stdout;
-        assert!(
-            text.contains("Overcommitted 1.2") && text.contains("safe up to 1.10"),
-            "{text}"
-        );
+        assert!(text.contains("Overcommitted 1.2") && text.contains("safe up to 1.10"), "{text}");
     }
     assert_eq!(files(), before);
 
@@ -62,10 +59,7 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
 
 #[test]
 fn an_auto_ballooned_vm_loses_its_minimum_so_that_a_copy_boots_with_all_memory() {
-    let node = node([
-        ordinary(101).balloon(2048).uses_memory(1600.0),
-        ordinary(102),
-    ]);
+    let node = node([ordinary(101).balloon(2048).uses_memory(1600.0), ordinary(102)]);
     let _daemon = node.daemon();
     eventually("pvestatd skips the VM", || {
         !node.conf(101).contains("balloon: ") && sizes_fit(&node)
@@ -84,16 +78,12 @@ fn a_paused_agent_raises_only_the_auto_ballooned_vm_in_need_and_leaves_its_file(
     node.write_config("");
     node.agent(["pause", "--offline"]).succeeded();
     let daemon = node.daemon();
-    daemon.eventually("the need is known", |state| {
-        state["vms"][0]["memory"]["need"].is_number()
-    });
+    daemon.eventually("the need is known", |state| state["vms"][0]["memory"]["need"].is_number());
     let idle_size = node.vm(102).balloon_target_mib;
     assert!(idle_size < 2300);
 
     node.set_load(101, |load| load.memory_mib = 1600.0.into());
-    eventually("the VM in need has more", || {
-        node.vm(101).balloon_mib > 2500
-    });
+    eventually("the VM in need has more", || node.vm(101).balloon_mib > 2500);
     daemon.says("VM 101 (vm101): balloon 2");
     assert_eq!(node.vm(101).oom_kills, 0);
     assert_eq!(node.vm(102).balloon_target_mib, idle_size);
@@ -109,18 +99,13 @@ fn pvestatd_does_not_cancel_the_shrink_of_a_locked_vm() {
     // The shrink takes longer than one round of pvestatd.
     let slow = ordinary(101).guest(|guest| guest.balloon_mib_per_s = 350.0);
     let node = Node::shaped(shape, [slow, ordinary(102)]);
-    node.write_config(&format!(
-        "profiles: {{default: {{watch_first: 0s}}}}\n{LARGE_RESERVE}"
-    ));
+    node.write_config(&format!("profiles: {{default: {{watch_first: 0s}}}}\n{LARGE_RESERVE}"));
     node.qm(["set", "101", "--balloon", "1024"]).succeeded();
     node.qm(["set", "101", "--lock", "backup"]).succeeded();
     assert_eq!(node.vm(101).balloon_target_mib, SIZE);
     let _daemon = node.daemon();
     eventually("the sizes fit", || sizes_fit(&node));
-    let history = node
-        .agent(["history", "101", "--output-format", "json"])
-        .succeeded()
-        .stdout;
+    let history = node.agent(["history", "101", "--output-format", "json"]).succeeded().stdout;
     assert!(!history.contains("\"partial\""), "{history}");
 }
 
@@ -149,11 +134,7 @@ fn a_stopping_agent_returns_what_fits_and_release_empties_a_balloon_that_is_left
 
 #[test]
 fn the_backup_of_a_stopped_vm_is_no_start() {
-    let node = node([
-        ordinary(101),
-        ordinary(102).stopped(),
-        ordinary(103).tags("").stopped(),
-    ]);
+    let node = node([ordinary(101), ordinary(102).stopped(), ordinary(103).tags("").stopped()]);
     let daemon = node.daemon();
     node.begin_backup(102);
     node.begin_backup(103);

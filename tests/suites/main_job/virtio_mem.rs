@@ -5,9 +5,7 @@ use crate::support::{Node, eventually};
 
 fn options(node: &Node) -> Vec<String> {
     let conf = node.conf(101);
-    let lines = conf
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.is_empty());
+    let lines = conf.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     lines.map(str::to_owned).collect()
 }
 
@@ -33,8 +31,7 @@ fn a_stock_vm_grows_and_returns_and_only_its_args_change() {
     });
     eventually("the screens name one size above the peak", || {
         let json = |words: [&str; 2]| {
-            node.agent(words.into_iter().chain(["--output-format", "json"]))
-                .json()
+            node.agent(words.into_iter().chain(["--output-format", "json"])).json()
         };
         let size = json(["report", "101"])["guests"][0]["memory"]["size"].clone();
         size.as_f64() > Some(7000.0)

@@ -14,22 +14,13 @@ use vm_autoscale_notify::{
 };
 
 pub(crate) fn around() -> NodeContext {
-    NodeContext {
-        node: "pve1".parse().unwrap(),
-        root: "/".into(),
-        credentials: None,
-    }
+    NodeContext { node: "pve1".parse().unwrap(), root: "/".into(), credentials: None }
 }
 
 /// One channel named `x`, which gets every event at once.
 pub(crate) fn only(kind: Kind) -> Settings {
-    let mut settings = Settings {
-        gather: Duration::ZERO,
-        ..Settings::default()
-    };
-    settings
-        .channels
-        .insert("x".to_owned(), ChannelSettings::new(kind));
+    let mut settings = Settings { gather: Duration::ZERO, ..Settings::default() };
+    settings.channels.insert("x".to_owned(), ChannelSettings::new(kind));
     settings
 }
 
@@ -56,12 +47,9 @@ pub(crate) fn hook(url: &str) -> Webhook {
 /// One webhook without a limit of messages.
 pub(crate) fn unlimited(url: &str) -> Settings {
     let mut settings = only(Kind::Webhook(hook(url)));
-    settings
-        .channels
-        .values_mut()
-        .for_each(|channel: &mut ChannelSettings| {
-            channel.max_per_hour = u32::MAX;
-        });
+    settings.channels.values_mut().for_each(|channel: &mut ChannelSettings| {
+        channel.max_per_hour = u32::MAX;
+    });
     settings
 }
 
@@ -75,9 +63,7 @@ pub(crate) fn refused(id: u32, name: &str, why: &str) -> Event {
         method: Method::Vcpus,
         from: Amount::Cpu(Cores::whole(1)),
         to: Amount::Cpu(Cores::whole(4)),
-        reason: Reason::NeedsMore {
-            need: Amount::Cpu(Cores::from_f64(3.6)),
-        },
+        reason: Reason::NeedsMore { need: Amount::Cpu(Cores::from_f64(3.6)) },
     };
     let done = ChangeResult {
         change,
@@ -89,12 +75,7 @@ pub(crate) fn refused(id: u32, name: &str, why: &str) -> Event {
     Event {
         at,
         node: "pve1".parse().unwrap(),
-        vm: Some(VmRef {
-            id,
-            name,
-            tags: Vec::new(),
-            kind: Default::default(),
-        }),
+        vm: Some(VmRef { id, name, tags: Vec::new(), kind: Default::default() }),
         kind: EventKind::Changed(Box::new(done)),
     }
 }

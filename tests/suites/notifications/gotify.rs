@@ -48,10 +48,7 @@ async fn gotify_gets_the_documented_message_field_by_field() {
     let display = &body["extras"]["client::display"];
     assert_eq!(*display, json!({"contentType": "text/plain"}));
     let text = body["message"].as_str().unwrap();
-    assert!(
-        text.contains("`vm-autoscale doctor 101` shows what blocks the change"),
-        "{text}"
-    );
+    assert!(text.contains("`vm-autoscale doctor 101` shows what blocks the change"), "{text}");
 }
 
 #[tokio::test]
@@ -80,10 +77,7 @@ async fn a_wrong_token_is_answered_in_the_servers_words_and_not_in_the_log() {
         panic!("a wrong token needs an admin");
     };
     assert!(why.starts_with("answered 401 Unauthorized"), "{why}");
-    assert!(
-        why.contains("valid access token") && !why.contains("wrong-token-1"),
-        "{why}"
-    );
+    assert!(why.contains("valid access token") && !why.contains("wrong-token-1"), "{why}");
 }
 
 #[tokio::test]
@@ -94,10 +88,7 @@ async fn a_server_that_answers_with_success_but_is_no_gotify_is_noticed() {
     let SendResult::Refused { why } = answer else {
         panic!("{answer:?}");
     };
-    assert!(
-        why.contains("http://127.0.0.1:") && why.contains("not like a Gotify server"),
-        "{why}"
-    );
+    assert!(why.contains("http://127.0.0.1:") && why.contains("not like a Gotify server"), "{why}");
 }
 
 #[tokio::test]
@@ -105,19 +96,13 @@ async fn a_server_that_answers_with_success_but_is_no_gotify_is_noticed() {
 async fn an_answer_that_breaks_off_leaves_it_open_whether_the_message_arrived() {
     let server = Server::http();
     let half = answer(gotify(&server.url("half-body"), TOKEN)).await;
-    assert!(
-        matches!(&half, SendResult::Retry { unsure: true, .. }),
-        "{half:?}"
-    );
+    assert!(matches!(&half, SendResult::Retry { unsure: true, .. }), "{half:?}");
 }
 
 #[tokio::test]
 async fn a_server_that_is_not_there_has_got_nothing() {
     let answer = answer(gotify("http://127.0.0.1:1", TOKEN)).await;
-    let SendResult::Retry {
-        why, unsure: false, ..
-    } = answer
-    else {
+    let SendResult::Retry { why, unsure: false, .. } = answer else {
         panic!("{answer:?}");
     };
     assert!(why.contains("Connection refused"), "{why}");

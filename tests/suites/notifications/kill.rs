@@ -63,33 +63,19 @@ async fn a_kill_at_any_instant_loses_no_queued_event() {
         for event in message["events"].as_array().unwrap() {
             let times: &mut u32 = seen.entry(event["vm"]["id"].as_u64().unwrap()).or_default();
             *times += 1;
-            assert!(
-                *times == 1 || message["repeat"] == true,
-                "not marked as a repeat: {message}"
-            );
+            assert!(*times == 1 || message["repeat"] == true, "not marked as a repeat: {message}");
         }
     }
     let lost: Vec<&u64> = ids.iter().filter(|id| !seen.contains_key(id)).collect();
     assert!(lost.is_empty(), "queued and never sent: {lost:?}");
-    assert!(
-        ids.len() as u32 > LIVES,
-        "{} events in {LIVES} lives",
-        ids.len()
-    );
+    assert!(ids.len() as u32 > LIVES, "{} events in {LIVES} lives", ids.len());
     let twice = seen.values().filter(|times| **times > 1).count();
-    println!(
-        "{} events, {LIVES} kills, {twice} sent more than once",
-        ids.len()
-    );
+    println!("{} events, {LIVES} kills, {twice} sent more than once", ids.len());
 }
 
 /// The events that a process has confirmed as passed to the notifier.
 fn queued_in(log: &Path) -> Vec<u64> {
     let text = std::fs::read_to_string(log).unwrap_or_default();
-    let whole = text
-        .split_inclusive('\n')
-        .filter_map(|line| line.strip_suffix('\n'));
-    whole
-        .filter_map(|line| line.strip_prefix("queued ")?.parse().ok())
-        .collect()
+    let whole = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+    whole.filter_map(|line| line.strip_prefix("queued ")?.parse().ok()).collect()
 }

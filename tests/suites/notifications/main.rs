@@ -55,9 +55,7 @@ async fn answer_within(kind: Kind, timeout: Duration) -> SendResult {
     for channel in settings.channels.values_mut() {
         channel.timeout = timeout;
     }
-    let answers = test_channels(&settings, Some("x"), &around())
-        .await
-        .unwrap();
+    let answers = test_channels(&settings, Some("x"), &around()).await.unwrap();
     answers.into_iter().next().unwrap().1
 }
 

@@ -16,13 +16,9 @@ fn through(url: &str) -> ChannelSettings {
 
 /// The messages that a server got.
 fn messages(server: &Server) -> Vec<serde_json::Value> {
-    let bodies = server
-        .record()
-        .into_iter()
-        .map(|request| request["body"].as_str().unwrap().to_owned());
-    bodies
-        .map(|body| serde_json::from_str(&body).unwrap())
-        .collect()
+    let bodies =
+        server.record().into_iter().map(|request| request["body"].as_str().unwrap().to_owned());
+    bodies.map(|body| serde_json::from_str(&body).unwrap()).collect()
 }
 
 #[tokio::test]
@@ -30,10 +26,8 @@ fn messages(server: &Server) -> Vec<serde_json::Value> {
 async fn ten_thousand_events_become_one_digest() {
     let server = Server::http();
     let spool = tempfile::tempdir().unwrap();
-    let settings = Settings {
-        gather: super::PATIENCE,
-        ..only(Kind::Webhook(hook(&server.url("ok"))))
-    };
+    let settings =
+        Settings { gather: super::PATIENCE, ..only(Kind::Webhook(hook(&server.url("ok")))) };
     let notifier = Notifier::start(&settings, spool.path(), around());
     for n in 0..10_000 {
         notifier.notify(&refused(100 + n, "web", "no"));
@@ -54,9 +48,7 @@ async fn a_failing_channel_is_reported_through_the_others_once() {
     let (good, bad) = (Server::http(), Server::http());
     let spool = tempfile::tempdir().unwrap();
     let mut settings = only(Kind::Webhook(hook(&bad.url("status/401"))));
-    settings
-        .channels
-        .insert("other".to_owned(), through(&good.url("ok")));
+    settings.channels.insert("other".to_owned(), through(&good.url("ok")));
     // The other channel subscribes only to errors, and still gets the report.
     for channel in settings.channels.values_mut() {
         channel.route.events = ["config_rejected", "refused"].map(topic).into();
@@ -64,27 +56,18 @@ async fn a_failing_channel_is_reported_through_the_others_once() {
     let notifier = Notifier::start(&settings, spool.path(), around());
     notifier.notify(&refused(101, "web", "no"));
     eventually("the failure is reported", || messages(&good).len() == 2).await;
-    let subjects: Vec<String> = messages(&good)
-        .iter()
-        .map(|message| message["subject"].to_string())
-        .collect();
-    let report = subjects
-        .iter()
-        .find(|subject| subject.contains("notification channel x"))
-        .unwrap();
+    let subjects: Vec<String> =
+        messages(&good).iter().map(|message| message["subject"].to_string()).collect();
+    let report =
+        subjects.iter().find(|subject| subject.contains("notification channel x")).unwrap();
     assert!(report.contains("answered 401"), "{report}");
     // The token is corrected: the channel that got the problem also gets the recovery.
-    settings
-        .channels
-        .insert("x".to_owned(), through(&bad.url("ok")));
+    settings.channels.insert("x".to_owned(), through(&bad.url("ok")));
     notifier.reload(&settings);
     eventually("the end is reported", || messages(&good).len() == 3).await;
     notifier.stop(super::PATIENCE).await;
     let last = messages(&good)[2]["subject"].to_string();
-    assert!(
-        last.contains("notification channel x works again"),
-        "{last}"
-    );
+    assert!(last.contains("notification channel x works again"), "{last}");
     assert_eq!(messages(&good).len(), 3);
 }
 
@@ -130,11 +113,7 @@ async fn the_heartbeat_beats_only_while_all_is_well() {
     let first = &server.record()[0];
     assert_eq!(first["method"], "GET");
     assert_eq!(first["path"], "/push/abc?status=up");
-    assert_eq!(
-        server.record().len(),
-        3,
-        "without a word of health there is silence"
-    );
+    assert_eq!(server.record().len(), 3, "without a word of health there is silence");
 }
 
 #[tokio::test]
@@ -154,9 +133,7 @@ async fn the_end_of_a_heartbeat_failure_is_reported_after_the_reload_that_correc
     let notifier = Notifier::start(&calling("http://127.0.0.1:9/"), spool.path(), around());
     let has_sent = |event: &str| {
         notifier.healthy();
-        messages(&chat)
-            .iter()
-            .any(|message| message.to_string().contains(event))
+        messages(&chat).iter().any(|message| message.to_string().contains(event))
     };
     eventually("the failure is reported", || has_sent("degraded")).await;
     notifier.reload(&calling(&uptime.url("ok")));

@@ -53,10 +53,7 @@ async fn a_command_gets_the_message_as_json_and_its_arguments_as_they_are() {
     let (dir, hook) = program(r#"cat > "$1"; printf %s "$2" > "$1.arg""#);
     let out = dir.path().join("out");
     let spool = tempfile::tempdir().unwrap();
-    let settings = only(command(
-        &hook,
-        &[out.to_str().unwrap(), "$(id) `id` ; rm -rf x"],
-    ));
+    let settings = only(command(&hook, &[out.to_str().unwrap(), "$(id) `id` ; rm -rf x"]));
     let hostile = refused(101, "$(reboot)\n; reboot", "no");
     send_through(&settings, spool.path(), &[hostile]).await;
     let message: serde_json::Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
@@ -75,13 +72,8 @@ async fn the_exit_code_says_what_to_do() {
         SendResult::Retry { unsure: false, .. }
     ));
     let rejected = answer(command(&hook, &["3"])).await;
-    let SendResult::Rejected { why } = rejected else {
-        panic!("{rejected:?}")
-    };
-    assert!(
-        why.ends_with("ended with exit code 3: b\u{fffd}\u{fffd}d"),
-        "{why}"
-    );
+    let SendResult::Rejected { why } = rejected else { panic!("{rejected:?}") };
+    assert!(why.ends_with("ended with exit code 3: b\u{fffd}\u{fffd}d"), "{why}");
 }
 
 #[tokio::test]
@@ -91,10 +83,7 @@ async fn a_command_that_hangs_is_stopped_with_all_its_children() {
     let kind = command(&hook, &[pid.to_str().unwrap()]);
     // Long enough for the hook to start and to write the number, also on a busy machine.
     let answer = answer_within(kind, Duration::from_secs(5)).await;
-    assert!(
-        matches!(&answer, SendResult::Retry { unsure: true, .. }),
-        "{answer:?}"
-    );
+    assert!(matches!(&answer, SendResult::Retry { unsure: true, .. }), "{answer:?}");
     let child = fs::read_to_string(&pid).unwrap();
     super::eventually("the child is gone", || {
         let stat = fs::read_to_string(format!("/proc/{}/stat", child.trim()));
@@ -123,22 +112,13 @@ async fn proxmox_gets_a_mail_to_root_wherever_its_forwarder_is() {
         let forwarder = root.path().join(place);
         fs::create_dir_all(&forwarder).unwrap();
         let mail = root.path().join("mail");
-        write(
-            &forwarder.join("proxmox-mail-forward"),
-            &format!("cat > {}", mail.display()),
-        );
-        let around = NodeContext {
-            root: root.path().to_owned(),
-            ..around()
-        };
+        write(&forwarder.join("proxmox-mail-forward"), &format!("cat > {}", mail.display()));
+        let around = NodeContext { root: root.path().to_owned(), ..around() };
         let settings = only(Kind::Pve(Pve::default()));
         let answers = test_channels(&settings, None, &around).await.unwrap();
         assert_eq!(answers[0].1, SendResult::Delivered);
         let mail = fs::read_to_string(mail).unwrap();
-        assert!(
-            mail.contains("Subject: [pve1] Test: the channel x works\r\n"),
-            "{mail}"
-        );
+        assert!(mail.contains("Subject: [pve1] Test: the channel x works\r\n"), "{mail}");
         assert!(mail.contains("root@pve1"), "{mail}");
     }
 }
@@ -146,18 +126,9 @@ async fn proxmox_gets_a_mail_to_root_wherever_its_forwarder_is() {
 #[tokio::test]
 async fn a_node_without_the_forwarder_says_what_to_install() {
     let root = tempfile::tempdir().unwrap();
-    let around = NodeContext {
-        root: root.path().to_owned(),
-        ..around()
-    };
-    let answers = test_channels(&only(Kind::Pve(Pve::default())), None, &around)
-        .await
-        .unwrap();
+    let around = NodeContext { root: root.path().to_owned(), ..around() };
+    let answers = test_channels(&only(Kind::Pve(Pve::default())), None, &around).await.unwrap();
     assert!(
-        answers[0]
-            .1
-            .failure_text()
-            .unwrap()
-            .contains("install the package proxmox-mail-forward")
+        answers[0].1.failure_text().unwrap().contains("install the package proxmox-mail-forward")
     );
 }

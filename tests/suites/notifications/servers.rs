@@ -65,12 +65,8 @@ impl Server {
     /// The requests that the server has received so far: each line of its record.
     pub(crate) fn record(&self) -> Vec<serde_json::Value> {
         let text = std::fs::read_to_string(&self.record).unwrap_or_default();
-        let whole = text
-            .split_inclusive('\n')
-            .filter(|line| line.ends_with('\n'));
-        whole
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect()
+        let whole = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        whole.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// The only request that the server has received.
@@ -108,11 +104,8 @@ impl Certificate {
         let new = Self::begin();
         new.openssl("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=Home -keyout ca.key -out ca.pem");
         new.openssl("req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=gotify -keyout key.pem -out request.pem");
-        std::fs::write(
-            new.dir.path().join("names"),
-            "subjectAltName=DNS:localhost,IP:127.0.0.1\n",
-        )
-        .unwrap();
+        std::fs::write(new.dir.path().join("names"), "subjectAltName=DNS:localhost,IP:127.0.0.1\n")
+            .unwrap();
         new.openssl("x509 -req -in request.pem -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -extfile names -out cert.pem");
         new
     }
@@ -136,10 +129,7 @@ impl Certificate {
             .current_dir(self.dir.path())
             .stderr(Stdio::null())
             .status();
-        assert!(
-            status.is_ok_and(|status| status.success()),
-            "openssl {line}"
-        );
+        assert!(status.is_ok_and(|status| status.success()), "openssl {line}");
     }
 
     /// The CA certificate that a client must trust to accept the server.

@@ -27,14 +27,9 @@ async fn a_webhook_gets_its_headers_and_a_signed_body() {
         secret: SecretSource::Credential("key".to_owned()),
         header: "X-Signature-256".to_owned(),
     };
-    let settings = only(Kind::Webhook(Webhook {
-        signature: Some(signature),
-        ..hook(&server.url("ok"))
-    }));
-    let around = NodeContext {
-        credentials: Some(dir.path().to_owned()),
-        ..around()
-    };
+    let settings =
+        only(Kind::Webhook(Webhook { signature: Some(signature), ..hook(&server.url("ok")) }));
+    let around = NodeContext { credentials: Some(dir.path().to_owned()), ..around() };
     let answers = test_channels(&settings, None, &around).await.unwrap();
     assert_eq!(answers, [("x".to_owned(), SendResult::Delivered)]);
     let request = server.single();
@@ -42,16 +37,8 @@ async fn a_webhook_gets_its_headers_and_a_signed_body() {
     let body = request["body"].as_str().unwrap();
     let mut mac = Hmac::<Sha256>::new_from_slice(b"signing-key").unwrap();
     mac.update(body.as_bytes());
-    let expected: String = mac
-        .finalize()
-        .into_bytes()
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect();
-    assert_eq!(
-        request["headers"]["x-signature-256"],
-        format!("sha256={expected}")
-    );
+    let expected: String = mac.finalize().into_bytes().iter().map(|b| format!("{b:02x}")).collect();
+    assert_eq!(request["headers"]["x-signature-256"], format!("sha256={expected}"));
     let message: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(message["severity"], "info");
 }
@@ -61,12 +48,7 @@ async fn a_webhook_gets_its_headers_and_a_signed_body() {
 async fn the_body_carries_every_figure_of_the_event() {
     let server = Server::http();
     let spool = tempfile::tempdir().unwrap();
-    send_through(
-        &only(kind(&server.url("ok"))),
-        spool.path(),
-        &[refused(101, "web", "no")],
-    )
-    .await;
+    send_through(&only(kind(&server.url("ok"))), spool.path(), &[refused(101, "web", "no")]).await;
     let message: serde_json::Value =
         serde_json::from_str(server.single()["body"].as_str().unwrap()).unwrap();
     let event = &message["events"][0];
@@ -86,24 +68,15 @@ async fn each_status_says_whether_to_try_again() {
     };
     for code in [500, 502, 503, 408] {
         let answer = status(code).await;
-        assert!(
-            matches!(&answer, SendResult::Retry { unsure: false, .. }),
-            "{code}: {answer:?}"
-        );
+        assert!(matches!(&answer, SendResult::Retry { unsure: false, .. }), "{code}: {answer:?}");
     }
     for code in [401, 403, 404, 405, 410] {
         let answer = status(code).await;
-        assert!(
-            matches!(&answer, SendResult::Refused { .. }),
-            "{code}: {answer:?}"
-        );
+        assert!(matches!(&answer, SendResult::Refused { .. }), "{code}: {answer:?}");
     }
     for code in [400, 413, 415, 422] {
         let answer = status(code).await;
-        assert!(
-            matches!(&answer, SendResult::Rejected { .. }),
-            "{code}: {answer:?}"
-        );
+        assert!(matches!(&answer, SendResult::Rejected { .. }), "{code}: {answer:?}");
     }
     for code in [200, 201, 204] {
         assert_eq!(status(code).await, SendResult::Delivered, "{code}");
@@ -111,10 +84,7 @@ async fn each_status_says_whether_to_try_again() {
     let SendResult::Retry { why, .. } = status(500).await else {
         panic!("500 is a fault of the moment");
     };
-    assert_eq!(
-        why,
-        "answered 500 Internal Server Error: because of the test"
-    );
+    assert_eq!(why, "answered 500 Internal Server Error: because of the test");
 }
 
 #[tokio::test]
@@ -160,10 +130,7 @@ async fn slow_and_half_answers_end_in_time_and_leave_it_open_whether_it_arrived(
     };
     assert_eq!(silent, expected);
     let half = answer(kind(&server.url("half"))).await;
-    assert!(
-        matches!(&half, SendResult::Retry { unsure: true, .. }),
-        "{half:?}"
-    );
+    assert!(matches!(&half, SendResult::Retry { unsure: true, .. }), "{half:?}");
 }
 
 #[tokio::test]
@@ -172,15 +139,8 @@ async fn a_megabyte_of_rubbish_as_the_answer_becomes_one_clean_line_without_the_
     let server = Server::http();
     let answer = answer(kind(&server.url("megabyte"))).await;
     let why = answer.failure_text().unwrap();
-    assert!(
-        why.chars().count() < 300,
-        "{} characters",
-        why.chars().count()
-    );
-    assert!(
-        !why.contains(char::is_control) && !why.contains("s3cret"),
-        "{why}"
-    );
+    assert!(why.chars().count() < 300, "{} characters", why.chars().count());
+    assert!(!why.contains(char::is_control) && !why.contains("s3cret"), "{why}");
     assert!(why.contains("<redacted>"), "{why}");
 }
 
@@ -198,10 +158,7 @@ async fn an_error_that_quotes_the_address_shows_neither_path_nor_query() {
 async fn the_configured_proxy_is_used() {
     let proxy = Server::http();
     let through = Webhook {
-        http: Http {
-            proxy: Some(proxy.url("").parse().unwrap()),
-            ..Http::default()
-        },
+        http: Http { proxy: Some(proxy.url("").parse().unwrap()), ..Http::default() },
         ..hook("http://hooks.invalid/ok")
     };
     assert_eq!(answer(Kind::Webhook(through)).await, SendResult::Delivered);
@@ -217,12 +174,7 @@ async fn ntfy_gets_its_topic_and_priority() {
     ntfy.fields.insert("topic".to_owned(), topic);
     Preset::named("ntfy").unwrap().fill(&mut ntfy);
     let spool = tempfile::tempdir().unwrap();
-    send_through(
-        &only(Kind::Webhook(ntfy)),
-        spool.path(),
-        &[refused(101, "web", "no")],
-    )
-    .await;
+    send_through(&only(Kind::Webhook(ntfy)), spool.path(), &[refused(101, "web", "no")]).await;
     let body: serde_json::Value =
         serde_json::from_str(server.single()["body"].as_str().unwrap()).unwrap();
     assert_eq!(body["topic"], "my-topic");

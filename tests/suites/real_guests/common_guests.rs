@@ -14,9 +14,7 @@ const VM: u32 = 117;
 
 /// The file of the quick start.
 fn readme_file() -> &'static str {
-    let (_, quick_start) = include_str!("../../../README.md")
-        .split_once("## Quick start")
-        .unwrap();
+    let (_, quick_start) = include_str!("../../../README.md").split_once("## Quick start").unwrap();
     let (_, from_file) = quick_start.split_once("```yaml\n").unwrap();
     from_file.split_once("```").unwrap().0
 }
@@ -25,22 +23,14 @@ fn readme_file() -> &'static str {
 fn quick_start(turn: &Turn, mib: u64, machine: &str) -> (Node, Daemon, Serial) {
     let vm = Vm::stock(VM).cores(1).memory(mib).set("machine", machine);
     let vm = vm.set("cpu", "x86-64-v2-AES").real(turn).without("kvm");
-    let node = Node::shaped(
-        |scenario| scenario.node.memory_mib = 256 * 1024,
-        [vm.stopped()],
-    );
+    let node = Node::shaped(|scenario| scenario.node.memory_mib = 256 * 1024, [vm.stopped()]);
     node.speed(1.0);
     node.write_config(readme_file());
     let daemon = node.daemon();
-    eventually("the VM is prepared", || {
-        node.conf(VM).contains("virtio-mem-pci")
-    });
+    eventually("the VM is prepared", || node.conf(VM).contains("virtio-mem-pci"));
     node.qm(["start", "117"]).succeeded();
     let guest = shell(&node);
-    daemon.says(&format!(
-        "memory can reach the {} GiB that you allow,",
-        2 * mib / 1024
-    ));
+    daemon.says(&format!("memory can reach the {} GiB that you allow,", 2 * mib / 1024));
     (node, daemon, guest)
 }
 
@@ -68,9 +58,7 @@ fn the_test_of_the_readme_makes_the_memory_grow() {
     let mut lines = include_str!("../../../README.md").lines();
     let test = lines.find(|line| line.starts_with("perl -e")).unwrap();
     guest.run(&test.replace(" 5000 ", " 2560 "));
-    eventually("the program has all of its memory", || {
-        guest.meminfo("AnonPages") >= 2560
-    });
+    eventually("the program has all of its memory", || guest.meminfo("AnonPages") >= 2560);
     assert_eq!(guest.oom_kills(), 0);
     println!("{size} → {} MiB", guest.meminfo("MemTotal"));
     assert_no_warning(&daemon);
@@ -94,16 +82,12 @@ fn a_guest_that_has_worked_with_files_while_grown_is_reclaimed() {
 
     let files =
         "for (1..4000) { open F, qq(>/root/$_); print F 1 x 4096 } -e qq(/root/no$_) for 1..100000";
-    guest.run(&format!(
-        "perl -e '{files}'; head -c 300M /dev/vda >/dev/null; kill $jobs"
-    ));
+    guest.run(&format!("perl -e '{files}'; head -c 300M /dev/vda >/dev/null; kill $jobs"));
     let grown = guest.meminfo("MemTotal");
     // The VM keeps its vCPUs: QEMU 7.2 in software emulation tends to crash some time after a vCPU has left.
     let file = readme_file().replace("cpu: {max", "cpu: {min: 200%, max");
     reload(&node, &daemon, &format!("{file}{NO_WAITING}"));
-    eventually("memory is reclaimed", || {
-        guest.meminfo("MemTotal") < size - 512
-    });
+    eventually("memory is reclaimed", || guest.meminfo("MemTotal") < size - 512);
     assert_eq!(guest.oom_kills(), 0);
     println!("{size} → {grown} → {} MiB", guest.meminfo("MemTotal"));
     assert_no_warning(&daemon);
@@ -120,9 +104,7 @@ fn a_guest_with_a_crash_kernel_grows_also_after_a_restart_of_the_agent() {
     // As much is plugged as the crash kernel has taken, which looks like offline memory to a new agent.
     let file = readme_file().replace("memory: {max", "memory: {min: 3584MiB, max");
     reload(&node, &daemon, &file);
-    eventually("the guest has 512 MiB more", || {
-        guest.meminfo("MemTotal") >= size + 480
-    });
+    eventually("the guest has 512 MiB more", || guest.meminfo("MemTotal") >= size + 480);
     assert_no_warning(&daemon);
     daemon.stop();
     let daemon = node.daemon();
@@ -136,10 +118,7 @@ fn a_guest_with_a_crash_kernel_grows_also_after_a_restart_of_the_agent() {
 fn a_guest_of_64_gib_gets_a_part_of_a_memory_block() {
     let turn = turn_of_debian();
     let (node, daemon, mut guest) = quick_start(&turn, 65536, "q35");
-    assert_eq!(
-        guest.run("cat /sys/devices/system/memory/block_size_bytes"),
-        "80000000"
-    );
+    assert_eq!(guest.run("cat /sys/devices/system/memory/block_size_bytes"), "80000000");
     eventually("the test is over", || {
         let before = guest.meminfo("MemTotal");
         pause(Duration::from_secs(5));
@@ -149,9 +128,7 @@ fn a_guest_of_64_gib_gets_a_part_of_a_memory_block() {
     // A minimum makes it grow without a program that touches 64 GiB.
     let file = readme_file().replace("memory: {max", "memory: {min: 67GiB, max");
     reload(&node, &daemon, &file);
-    eventually("the guest has 3 GiB more", || {
-        guest.meminfo("MemTotal") >= size + 3040
-    });
+    eventually("the guest has 3 GiB more", || guest.meminfo("MemTotal") >= size + 3040);
     assert!(guest.meminfo("MemTotal") <= size + 3072);
     assert_no_warning(&daemon);
 }

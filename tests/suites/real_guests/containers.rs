@@ -51,22 +51,15 @@ impl Testbed {
         let mut serial = Serial::connect(&node.path("run/qemu-server/101.serial0"));
         let list = containers.iter().map(|(id, mib)| format!(" {id}:{mib}"));
         serial.run(&format!("node-up{}", list.collect::<String>()));
-        Self {
-            _node: node,
-            serial,
-            _turn: turn,
-            _dir: dir,
-        }
+        Self { _node: node, serial, _turn: turn, _dir: dir }
     }
 
     /// Starts the agent.
     fn agent(&mut self) {
         let config = CONFIG.replace('\n', "\\n");
         let file = "/node/etc/vm-autoscale/config.yaml";
-        self.serial
-            .run(&format!("printf %b '{config}' > {file}; chmod 640 {file}"));
-        self.serial
-            .run("vm-autoscale --root /node run > /tmp/agent 2>&1 &");
+        self.serial.run(&format!("printf %b '{config}' > {file}; chmod 640 {file}"));
+        self.serial.run("vm-autoscale --root /node run > /tmp/agent 2>&1 &");
     }
 
     /// A number in a file of a container's control group; the first of the line that begins with `key`, if one is given.
@@ -74,9 +67,7 @@ impl Testbed {
         let path = format!("/node/sys/fs/cgroup/lxc/{ct}/{file}");
         match key {
             "" => self.serial.number(&format!("cat {path}")),
-            key => self
-                .serial
-                .number(&format!("awk '$1 == \"{key}\" {{print $2}}' {path}")),
+            key => self.serial.number(&format!("awk '$1 == \"{key}\" {{print $2}}' {path}")),
         }
     }
 
@@ -104,8 +95,7 @@ impl Testbed {
         let reads = format!(
             "exec 3</dev/vda; while :; do dd if=/dev/vda of=/dev/null bs=1M count={mib}; done"
         );
-        self.serial
-            .run(&format!("inside {ct} sh -c '{reads}' >/dev/null 2>&1 &"));
+        self.serial.run(&format!("inside {ct} sh -c '{reads}' >/dev/null 2>&1 &"));
     }
 
     /// The end of the agent's log, for a test that failed.
@@ -115,24 +105,15 @@ impl Testbed {
 }
 
 /// The guest's initial file system with the agent, the simulated `pct` and their libraries.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "a test waits for a program that ends at once"
-)]
+#[allow(clippy::disallowed_methods, reason = "a test waits for a program that ends at once")]
 fn with_agent(initrd: &Path, dir: &Path) -> PathBuf {
     let root = dir.join("root");
     fs::create_dir_all(root.join("bin")).unwrap();
-    let programs = [
-        crate::support::programs::agent(),
-        crate::support::programs::simulator(),
-    ];
+    let programs = [crate::support::programs::agent(), crate::support::programs::simulator()];
     let mut libraries = BTreeSet::new();
     for program in &programs {
         let name = program.file_name().unwrap();
-        run(Command::new("strip")
-            .args(["-o"])
-            .arg(root.join("bin").join(name))
-            .arg(program));
+        run(Command::new("strip").args(["-o"]).arg(root.join("bin").join(name)).arg(program));
         let text = Command::new("ldd").arg(program).output().unwrap();
         let text = String::from_utf8(text.stdout).unwrap();
         let paths = text.split_whitespace().filter(|word| word.starts_with('/'));
@@ -173,12 +154,8 @@ fn end(testbed: &mut Testbed, ct: u32) {
 fn memory_grows_ahead_of_a_program_that_takes_it(testbed: &mut Testbed) {
     // As a container of Docker in this one.
     let nested = "ns/docker/x";
-    testbed
-        .serial
-        .run(&format!("mkdir -p /node/sys/fs/cgroup/lxc/200/{nested}"));
-    testbed.serial.run(&format!(
-        "GROUP={nested} inside 200 hog 700 25 >/tmp/hog 2>&1 &"
-    ));
+    testbed.serial.run(&format!("mkdir -p /node/sys/fs/cgroup/lxc/200/{nested}"));
+    testbed.serial.run(&format!("GROUP={nested} inside 200 hog 700 25 >/tmp/hog 2>&1 &"));
     testbed.eventually("the program has all that it wants", |s| {
         assert_eq!(s.oom_kills(200), 0, "{}", s.log());
         s.serial.run("cat /tmp/hog") == "has 700 MiB"
@@ -219,19 +196,13 @@ fn a_container_that_waits_for_its_files_keeps_its_size(testbed: &mut Testbed) {
     // The gauge reports pressure after five seconds of paging.
     pause(Duration::from_secs(10));
     assert_eq!(testbed.limit(202), 256);
-    assert_eq!(
-        testbed.serial.number(scanned),
-        before,
-        "kswapd works only for the node"
-    );
+    assert_eq!(testbed.serial.number(scanned), before, "kswapd works only for the node");
     end(testbed, 202);
 }
 
 fn a_cpu_limit_follows_the_load_and_is_released(testbed: &mut Testbed) {
     let cpu_limit = |s: &mut Testbed| s.serial.run("cat /node/sys/fs/cgroup/lxc/203/cpu.max");
-    testbed.eventually("an idle one gets little", |s| {
-        cpu_limit(s) == "50000 100000"
-    });
+    testbed.eventually("an idle one gets little", |s| cpu_limit(s) == "50000 100000");
     testbed.serial.run("inside 203 burn &");
     testbed.serial.run("inside 203 burn &");
     testbed.eventually("a busy one gets more than a CPU", |s| {
@@ -260,12 +231,8 @@ fn the_throttled_time_shows_the_need_of_a_container(testbed: &mut Testbed) {
 fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
     let containers = [(200, 512), (201, 1600), (202, 256), (203, 256), (207, 256)];
     let mut testbed = Testbed::with(&containers);
-    testbed
-        .serial
-        .run("inside 201 dd if=/dev/zero of=/ram/file bs=1M count=400");
-    testbed
-        .serial
-        .run("/node/usr/sbin/pct set 207 --cpulimit 0.1");
+    testbed.serial.run("inside 201 dd if=/dev/zero of=/ram/file bs=1M count=400");
+    testbed.serial.run("/node/usr/sbin/pct set 207 --cpulimit 0.1");
     testbed.serial.run("inside 207 burn &");
     testbed.agent();
     testbed.eventually("the agent watches", |s| !s.log().is_empty());
@@ -286,29 +253,21 @@ fn random_shrinks_kill_no_process() {
     for (id, _) in &containers {
         // Between 10 and 34 MiB of processes, every third with a tmpfs and every fourth with files besides.
         let mib = 10 + id % 25;
-        testbed
-            .serial
-            .run(&format!("inside {id} hog {mib} 100 >/tmp/hog{id} &"));
+        testbed.serial.run(&format!("inside {id} hog {mib} 100 >/tmp/hog{id} &"));
         if id % 3 == 0 {
             let file = format!("of=/ram/{id} bs=1M count=20");
-            testbed
-                .serial
-                .run(&format!("inside {id} dd if=/dev/zero {file}"));
+            testbed.serial.run(&format!("inside {id} dd if=/dev/zero {file}"));
         }
         if id % 4 == 0 {
             let reads = "exec 3</dev/vda; while :; do dd if=/dev/vda of=/dev/null bs=1M count=15; sleep 5; done";
-            testbed
-                .serial
-                .run(&format!("inside {id} sh -c '{reads}' >/dev/null 2>&1 &"));
+            testbed.serial.run(&format!("inside {id} sh -c '{reads}' >/dev/null 2>&1 &"));
         }
     }
     testbed.eventually("all programs have their memory", |s| {
         s.serial.number("cat /tmp/hog* | grep -c has") == containers.len() as u64
     });
     let random = format!("--containers 200-249 --times {times} --seed {seed}");
-    testbed.serial.run(&format!(
-        "pve-sim shrinks --root /node {random} >/tmp/shrinks 2>&1 &"
-    ));
+    testbed.serial.run(&format!("pve-sim shrinks --root /node {random} >/tmp/shrinks 2>&1 &"));
     let all = format!("shrinks {}", times as usize * containers.len());
     // The limit only ends a test that hangs. In a campaign, the emulated guest shares the machine with many nodes.
     let time_limit = Duration::from_secs(450) * times;

@@ -34,9 +34,7 @@ pub(crate) fn outgrow(guest: &mut Serial, daemon: &Daemon) -> u64 {
     let mib = guest.meminfo("MemAvailable") + 1024;
     let began = guest.uptime();
     let program = format!("push @kept, 1 x 2**20 for 1..{mib}; open DONE, q(>/run/done); sleep");
-    guest.run(&format!(
-        "rm -f /run/done; perl -e '{program}' & jobs=\"$jobs $!\""
-    ));
+    guest.run(&format!("rm -f /run/done; perl -e '{program}' & jobs=\"$jobs $!\""));
     eventually("the program has its memory", || {
         assert_eq!(guest.oom_kills(), 0, "{}", daemon.log());
         guest.run("ls /run/done") == "/run/done"
@@ -69,16 +67,8 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
         std::mem::replace(&mut total, guest.meminfo("MemTotal")) == total && total < 2560
     });
     let prepared = guest.meminfo("MemAvailable");
-    assert!(
-        prepared >= available,
-        "{available} MiB were available, and {prepared} are"
-    );
-    assert_eq!(
-        guest.run("cat /sys/devices/system/cpu/present"),
-        "0-1",
-        "{}",
-        daemon.log()
-    );
+    assert!(prepared >= available, "{available} MiB were available, and {prepared} are");
+    assert_eq!(guest.run("cat /sys/devices/system/cpu/present"), "0-1", "{}", daemon.log());
 
     let plain = outgrow(&mut guest, &daemon);
     node.qm(["set", "101", "--lock", "backup"]).succeeded();
@@ -146,14 +136,10 @@ fn grows_through_virtio_mem(machine: &str) {
     drop(guest);
     node.monitor(101).get("system_reset", serde_json::json!({}));
     let mut guest = Serial::connect_to_shell(&serial);
-    eventually("the guest has its growth again", || {
-        guest.meminfo("MemTotal") + 64 >= grown
-    });
+    eventually("the guest has its growth again", || guest.meminfo("MemTotal") + 64 >= grown);
 
     reload(&format!("{NO_WAITING}    shrink: when_needed\n"));
-    eventually("the growth is unplugged", || {
-        guest.meminfo("MemTotal") < size + 64
-    });
+    eventually("the growth is unplugged", || guest.meminfo("MemTotal") < size + 64);
     reload(NO_WAITING);
     eventually("memory is reclaimed", || guest.meminfo("MemTotal") < 1200);
     reload("");
@@ -162,9 +148,7 @@ fn grows_through_virtio_mem(machine: &str) {
     drop(guest);
 
     let mut guest = power_cycle();
-    eventually("the guest has its recent need again", || {
-        guest.meminfo("MemTotal") > size + 512
-    });
+    eventually("the guest has its recent need again", || guest.meminfo("MemTotal") > size + 512);
     assert!(node.conf(101).contains("\nmemory: 2048\n"));
     println!(
         "{size} → {grown} MiB at {speed} MiB/s, and from a reclaimed size at {from_reclaimed:?}\n{}",

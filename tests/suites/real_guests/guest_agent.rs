@@ -13,18 +13,10 @@ use crate::support::{Node, QUICK, Vm};
 
 /// Starts the guest agent anew.
 fn start_agent(guest: &mut Serial, options: &str) {
-    assert_eq!(
-        guest.run("ls /bin/qemu-ga"),
-        "/bin/qemu-ga",
-        "qemu-guest-agent is not unpacked"
-    );
+    assert_eq!(guest.run("ls /bin/qemu-ga"), "/bin/qemu-ga", "qemu-guest-agent is not unpacked");
     guest.run("killall -9 qemu-ga; insmod /modules/virtio_console.ko; sleep 2");
-    guest.run(&format!(
-        "qemu-ga -p /dev/vport*p1 -t /tmp {options} >/tmp/agent 2>&1 &"
-    ));
-    eventually("the guest agent has opened its port", || {
-        open_files(guest).contains("vport")
-    });
+    guest.run(&format!("qemu-ga -p /dev/vport*p1 -t /tmp {options} >/tmp/agent 2>&1 &"));
+    eventually("the guest agent has opened its port", || open_files(guest).contains("vport"));
 }
 
 fn open_files(guest: &mut Serial) -> String {
@@ -50,17 +42,13 @@ fn report_gets_the_need_of_a_vm_without_a_balloon_from_its_guest_agent() {
     guest.run("killall -CONT qemu-ga");
     let expected = (1024 - guest.meminfo("MemAvailable")) as f64;
     eventually("the need is that of the guest's own /proc", || {
-        memory()["peak"]
-            .as_f64()
-            .is_some_and(|need| (need - expected).abs() < 32.0)
+        memory()["peak"].as_f64().is_some_and(|need| (need - expected).abs() < 32.0)
     });
     assert!(!open_files(&mut guest).contains("meminfo"));
 
     start_agent(&mut guest, "-b guest-file-close");
     eventually("the blocked command is named", || {
-        memory()
-            .to_string()
-            .contains("does not allow guest-file-close")
+        memory().to_string().contains("does not allow guest-file-close")
     });
     assert!(!open_files(&mut guest).contains("meminfo"));
 }
@@ -79,18 +67,13 @@ fn a_guest_without_a_udev_rule_uses_plugged_vcpus_and_dimms() {
     // A DIMM that is offline before the agent starts, as after a boot.
     node.qm(["set", "101", "--memory", "1536"]).succeeded();
     eventually("the DIMM is offline", || {
-        guest
-            .run("cat /sys/devices/system/memory/memory*/state")
-            .contains("offline")
+        guest.run("cat /sys/devices/system/memory/memory*/state").contains("offline")
     });
 
     node.write_config(&format!("{QUICK}    guest_agent: online\n    cpu: {{max: 2}}\n    memory: {{max: 2GiB, method: dimm}}\n"));
     let daemon = node.daemon();
-    eventually("the DIMM is online", || {
-        guest.meminfo("MemTotal") >= before + 500
-    });
-    node.agent(["hint", "101", "--cpu", "2", "--memory", "2GiB"])
-        .succeeded();
+    eventually("the DIMM is online", || guest.meminfo("MemTotal") >= before + 500);
+    node.agent(["hint", "101", "--cpu", "2", "--memory", "2GiB"]).succeeded();
     eventually("the guest uses what the agent has plugged", || {
         guest.cpus() == 2 && guest.meminfo("MemTotal") >= before + 1000
     });
@@ -103,9 +86,7 @@ fn a_guest_without_a_udev_rule_uses_plugged_vcpus_and_dimms() {
 fn ping_as_proxmox(node: &Node) -> Result<usize, u64> {
     const OWN: u64 = 30_001;
     let stream = UnixStream::connect(node.path("run/qemu-server/101.qga")).unwrap();
-    stream
-        .set_read_timeout(Some(Duration::from_secs(60)))
-        .unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let sync = serde_json::json!({"execute": "guest-sync-delimited", "arguments": {"id": OWN}});
     let request = format!("{sync}\n{{\"execute\": \"guest-ping\", \"arguments\": {{}}}}\n");
     (&stream).write_all(request.as_bytes()).unwrap();
@@ -114,9 +95,8 @@ fn ping_as_proxmox(node: &Node) -> Result<usize, u64> {
     loop {
         let sync = lines.find(|line| line.contains(&0xFF)).unwrap();
         let sync = sync.rsplit(|byte| *byte == 0xFF).next().unwrap();
-        let number = serde_json::from_slice::<serde_json::Value>(sync).unwrap()["return"]
-            .as_u64()
-            .unwrap();
+        let number =
+            serde_json::from_slice::<serde_json::Value>(sync).unwrap()["return"].as_u64().unwrap();
         let answer = lines.next().unwrap();
         match number {
             OWN => return Ok(skipped),
@@ -139,10 +119,7 @@ fn a_stalled_guest_agent_costs_proxmox_no_ping_and_its_late_answer_is_collected(
         let report = node.agent(["report", "--guest-agent", "--output-format", "json"]);
         assert!(report.stdout.contains("does not answer"), "{report:?}");
         guest.run("killall -CONT qemu-ga; sleep 1");
-        println!(
-            "late answers that Proxmox VE skips: {}",
-            ping_as_proxmox(&node).unwrap()
-        );
+        println!("late answers that Proxmox VE skips: {}", ping_as_proxmox(&node).unwrap());
     }
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -155,9 +132,7 @@ fn a_stalled_guest_agent_costs_proxmox_no_ping_and_its_late_answer_is_collected(
         let ticks = "cut -d' ' -f14,15 /proc/$(pidof qemu-ga)/stat";
         let both = guest.run(&format!("{ticks}; sleep 1; {ticks}"));
         let sum = |line: &str| {
-            line.split_whitespace()
-                .map(|ticks| ticks.parse::<u64>().unwrap())
-                .sum::<u64>()
+            line.split_whitespace().map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>()
         };
         matches!(Vec::from_iter(both.lines().map(sum))[..], [before, after] if after - before < 10)
     });

@@ -70,24 +70,15 @@ fn need(daemon: &Daemon) -> Option<f64> {
 /// The memory that QEMU leaves to the guest, in MiB.
 fn actual(node: &Node) -> u64 {
     let balloon = node.monitor(101).get("query-balloon", json!({}));
-    balloon["actual"]
-        .as_u64()
-        .expect("QEMU tells the balloon's size")
-        >> 20
+    balloon["actual"].as_u64().expect("QEMU tells the balloon's size") >> 20
 }
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn vcpus_come_and_go_in_the_guests_own_proc() {
     let turn = turn();
-    let (node, mut guest) = booted(
-        Vm::new(101)
-            .cores(CORES)
-            .vcpus(1)
-            .memory(1024)
-            .balloon(1024)
-            .real(&turn),
-    );
+    let (node, mut guest) =
+        booted(Vm::new(101).cores(CORES).vcpus(1).memory(1024).balloon(1024).real(&turn));
     node.write_config(CPU);
     assert_eq!(guest.cpus(), 1);
     let daemon = node.daemon();
@@ -123,9 +114,7 @@ fn the_default_policy_serves_a_real_guest_and_takes_nothing_at_first() {
 
     let grown = (guest.cpus(), actual(&node));
     guest.run("killall -9 hog");
-    eventually("the agent sees the guest idle", || {
-        need(&daemon).is_some_and(|need| need < 700.0)
-    });
+    eventually("the agent sees the guest idle", || need(&daemon).is_some_and(|need| need < 700.0));
     assert!(guest.cpus() >= grown.0 && actual(&node) >= grown.1);
     daemon.stop();
 }
@@ -147,9 +136,7 @@ fn a_program_that_is_killed_between_two_readings_is_found_in_the_peak_of_the_nod
     guest.run("hog 3000 100000 > /dev/null &");
     eventually("the program is killed", || guest.oom_kills() == 1);
     let killed = guest.uptime();
-    eventually("the statistics of the full guest are replaced", || {
-        guest.uptime() > killed + 5
-    });
+    eventually("the statistics of the full guest are replaced", || guest.uptime() > killed + 5);
     daemon.signal(Signal::SIGCONT);
 
     daemon.says("as when the guest's OOM killer ends a process");
@@ -189,9 +176,7 @@ fn a_guest_that_deflates_its_balloon_loses_no_program_and_keeps_the_memory() {
         is_read && guest.meminfo("MemAvailable") > 200
     });
     println!("full: need {:?} of {} MiB", need(&daemon), actual(&node));
-    eventually("the file follows", || {
-        !node.conf(101).contains("balloon: 1024\n")
-    });
+    eventually("the file follows", || !node.conf(101).contains("balloon: 1024\n"));
     assert_eq!(guest.oom_kills(), 0);
     println!("{}", daemon.log());
     daemon.stop();
@@ -212,24 +197,15 @@ fn a_ceiling_above_the_balloon_costs_the_guest_only_its_page_structures() {
         println!("memory {memory}: MemTotal {total} MiB, peak in bytes {peak}{cpu}");
         total
     });
-    assert!(
-        (16..64).contains(&(plain - prepared)),
-        "{plain}, {prepared}"
-    );
+    assert!((16..64).contains(&(plain - prepared)), "{plain}, {prepared}");
 }
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn vcpus_that_a_real_guest_ignores_are_found_out() {
     let turn = turn();
-    let (node, mut guest) = booted(
-        Vm::new(101)
-            .cores(CORES)
-            .vcpus(1)
-            .memory(1024)
-            .balloon(1024)
-            .real(&turn),
-    );
+    let (node, mut guest) =
+        booted(Vm::new(101).cores(CORES).vcpus(1).memory(1024).balloon(1024).real(&turn));
     guest.run("touch /tmp/ignore-vcpus");
     node.write_config(CPU);
     let daemon = node.daemon();
@@ -246,24 +222,14 @@ fn vcpus_that_a_real_guest_ignores_are_found_out() {
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn memory_grows_by_dimms_in_the_guests_own_proc() {
     let turn = turn();
-    let (node, mut guest) = booted(
-        Vm::new(101)
-            .cores(2)
-            .vcpus(2)
-            .memory(1024)
-            .balloon(1024)
-            .real(&turn),
-    );
+    let (node, mut guest) =
+        booted(Vm::new(101).cores(2).vcpus(2).memory(1024).balloon(1024).real(&turn));
     node.write_config(MEMORY);
     let before = guest.meminfo("MemTotal");
     let daemon = node.daemon();
     guest.run("hog 1200 40 > /tmp/hog &");
-    eventually("the guest has it", || {
-        guest.run("cat /tmp/hog") == "has 1200 MiB"
-    });
-    eventually("and headroom besides", || {
-        guest.meminfo("MemAvailable") > 200
-    });
+    eventually("the guest has it", || guest.run("cat /tmp/hog") == "has 1200 MiB");
+    eventually("and headroom besides", || guest.meminfo("MemAvailable") > 200);
     assert!(guest.meminfo("MemTotal") >= before + 500);
     assert_eq!(guest.oom_kills(), 0);
     daemon.stop();
@@ -315,27 +281,16 @@ fn page_cache_is_no_need_but_a_full_tmpfs_is_and_is_never_squeezed() {
     let before = actual(&node);
     // Held open, since the cache of a device goes when it is closed for the last time.
     guest.run("sleep 100000 < /dev/vda & dd if=/dev/vda of=/dev/null bs=1M count=600");
-    assert!(
-        guest.meminfo("Cached") + guest.meminfo("Buffers") > 200,
-        "the cache is full"
-    );
+    assert!(guest.meminfo("Cached") + guest.meminfo("Buffers") > 200, "the cache is full");
     // Statistics come every 2 s, and the agent looks every second: it has seen the full cache by then.
     let filled = guest.uptime();
-    eventually("the agent has seen it", || {
-        guest.uptime() > filled + 8 && need(&daemon).is_some()
-    });
-    assert!(
-        actual(&node) <= before + 128,
-        "page cache grew it from {before} to {}",
-        actual(&node)
-    );
+    eventually("the agent has seen it", || guest.uptime() > filled + 8 && need(&daemon).is_some());
+    assert!(actual(&node) <= before + 128, "page cache grew it from {before} to {}", actual(&node));
     // The reserve is sized for this rate. The kernel may kill a faster program before the VM grows.
     guest.run(
         "for i in 1 2 3 4 5 6 7 8 9; do dd if=/dev/zero of=/ram/$i bs=1M count=100; sleep 1; done",
     );
-    eventually("a full tmpfs is need", || {
-        need(&daemon).is_some_and(|mib| mib > 900.0)
-    });
+    eventually("a full tmpfs is need", || need(&daemon).is_some_and(|mib| mib > 900.0));
     eventually("the guest is given memory", || actual(&node) > 1400);
     // Ticks go by; nothing of it is taken away.
     for _ in 0..20 {
@@ -355,9 +310,7 @@ fn a_guest_gets_back_the_cache_that_it_reads_again_and_again() {
     let (node, mut guest) = booted(vm.real(&turn));
     node.write_config(MEMORY);
     let daemon = node.daemon();
-    eventually("the disk does not fit into the guest", || {
-        actual(&node) < 1100
-    });
+    eventually("the disk does not fit into the guest", || actual(&node) < 1100);
 
     // The third field of `stat` counts the sectors that the guest has read.
     guest.run("sleep 100000 < /dev/vda &");
@@ -384,15 +337,8 @@ fn statistics_are_read_while_other_clients_use_the_monitor() {
     eventually("the need is known", || need(&daemon).is_some());
     for round in 0..60 {
         let status = node.monitor(101).get("query-status", json!({}));
-        assert_eq!(
-            status["running"], true,
-            "round {round}: PVE's clients get their turn"
-        );
-        assert!(
-            need(&daemon).is_some(),
-            "round {round}: {}",
-            resource_state(&daemon, "memory")
-        );
+        assert_eq!(status["running"], true, "round {round}: PVE's clients get their turn");
+        assert!(need(&daemon).is_some(), "round {round}: {}", resource_state(&daemon, "memory"));
     }
     daemon.stop();
 }
@@ -438,11 +384,7 @@ fn a_backup_job_in_qemu_is_no_need_of_the_guest() {
 fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
     let turn = turn();
     // Only the file of a VM with a ceiling follows its balloon.
-    let vm = Vm::new(101)
-        .cores(1)
-        .without_hotplug()
-        .balloon(1984)
-        .set("shares", 0);
+    let vm = Vm::new(101).cores(1).without_hotplug().balloon(1984).set("shares", 0);
     let (node, mut guest) = booted(vm.memory(2048).real(&turn));
     node.write_config(&MEMORY.replace("min: 512MiB, max: 16GiB", "min: 1GiB, max: 1984MiB"));
     let daemon = node.daemon();
@@ -458,8 +400,7 @@ fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
     assert!(node.conf(101).contains("balloon: 1024\n"));
     node.qm(["unlock", "101"]).succeeded();
     eventually("the file has the size", || {
-        node.conf(101)
-            .contains(&format!("balloon: {}\n", actual(&node)))
+        node.conf(101).contains(&format!("balloon: {}\n", actual(&node)))
     });
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
     daemon.stop();
@@ -469,14 +410,8 @@ fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
     let turn = turn();
-    let vm = |id| {
-        Vm::new(id)
-            .cores(1)
-            .without_hotplug()
-            .without("balloon")
-            .memory(2048)
-            .real(&turn)
-    };
+    let vm =
+        |id| Vm::new(id).cores(1).without_hotplug().without("balloon").memory(2048).real(&turn);
     let shape = |scenario: &mut support::scenario::Scenario| {
         (scenario.node.memory_mib, scenario.node.base_memory_mib) = (4200, 512);
     };
@@ -494,19 +429,14 @@ fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
     assert_eq!(actual(&node), 2048);
 
     let made = node.agent(["make-room", "102"]).succeeded().stdout;
-    println!(
-        "{made}QEMU occupied {before} MiB, and now {} MiB",
-        occupied()
-    );
+    println!("{made}QEMU occupied {before} MiB, and now {} MiB", occupied());
     assert!(occupied() + 100 < before && actual(&node) < 2048);
     node.qm(["start", "102"]).succeeded();
     let mut newcomer = Serial::connect(&node.path("run/qemu-server/102.serial0"));
     assert!(newcomer.meminfo("MemTotal") > 1900);
     assert!(!node.conf(101).contains("balloon"));
     node.qm(["stop", "102"]).succeeded();
-    eventually("the guest has its memory back", || {
-        guest.meminfo("MemTotal") > 1900
-    });
+    eventually("the guest has its memory back", || guest.meminfo("MemTotal") > 1900);
     assert_eq!((guest.oom_kills(), node.killed()), (0, vec![]));
     daemon.stop();
 }
@@ -519,28 +449,18 @@ fn memory_that_a_balloon_leaves_in_huge_pages_counts_as_free() {
         return eprintln!("SKIPPED: this machine has no transparent huge pages");
     }
     let turn = turn();
-    let vm = Vm::new(101)
-        .cores(1)
-        .without_hotplug()
-        .memory(2048)
-        .balloon(2048);
+    let vm = Vm::new(101).cores(1).without_hotplug().memory(2048).balloon(2048);
     let (node, mut guest) = booted(vm.real(&turn));
     guest.run("echo never > /sys/kernel/mm/transparent_hugepage/enabled; hog 1700 100000 scattered > /tmp/hog &");
-    eventually("the memory is scattered", || {
-        guest.run("cat /tmp/hog") == "has 1700 MiB"
-    });
+    eventually("the memory is scattered", || guest.run("cat /tmp/hog") == "has 1700 MiB");
 
     // MemAvailable of this machine also depends on its other programs.
     let read = || vm_autoscale_host::NodeMemory::read("/proc".as_ref()).unwrap();
     let before = read();
-    node.monitor(101)
-        .get("balloon", json!({"value": 1024_u64 << 20}));
+    node.monitor(101).get("balloon", json!({"value": 1024_u64 << 20}));
     eventually("the balloon is full", || actual(&node) == 1024);
     let after = read();
     let discarded = after.discarded.saturating_sub(before.discarded).0;
-    println!(
-        "available: {} → {}; discarded: {discarded} MiB",
-        before.available, after.available
-    );
+    println!("available: {} → {}; discarded: {discarded} MiB", before.available, after.available);
     assert!((400..1100).contains(&discarded), "{discarded} MiB");
 }

@@ -9,9 +9,8 @@ use crate::support::guest::{Turn, turn};
 fn boot(turn: &Turn, vm: &Vm, memory: &str) -> ((u64, u64), Vm) {
     let (node, mut guest) = booted(vm.clone().real(turn));
     let config = node.conf(101);
-    let balloon = config
-        .lines()
-        .find_map(|line| line.strip_prefix("balloon: ")?.parse::<u64>().ok());
+    let balloon =
+        config.lines().find_map(|line| line.strip_prefix("balloon: ")?.parse::<u64>().ok());
     eventually("the balloon has its size, and its driver reports", || {
         let mut monitor = node.monitor(101);
         let actual = monitor.get("query-balloon", serde_json::json!({}))["actual"].as_u64();
@@ -23,20 +22,11 @@ fn boot(turn: &Turn, vm: &Vm, memory: &str) -> ((u64, u64), Vm) {
     node.write_config(&format!(
         "profiles: {{default: {{cpu: {{max: 200%}}, memory: {memory}}}}}\n"
     ));
-    let advice = node
-        .agent(["prepare", "101", "--output-format", "json"])
-        .json();
+    let advice = node.agent(["prepare", "101", "--output-format", "json"]).json();
     let set = |vm: Vm, setting: &serde_json::Value| {
-        vm.set(
-            setting["option"].as_str().unwrap(),
-            setting["value"].as_str().unwrap(),
-        )
+        vm.set(setting["option"].as_str().unwrap(), setting["value"].as_str().unwrap())
     };
-    let prepared = advice["set"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .fold(vm.clone(), set);
+    let prepared = advice["set"].as_array().unwrap().iter().fold(vm.clone(), set);
     assert_eq!(guest.oom_kills(), 0);
     ((guest.cpus(), guest.meminfo("MemAvailable")), prepared)
 }
@@ -45,19 +35,12 @@ fn boot(turn: &Turn, vm: &Vm, memory: &str) -> ((u64, u64), Vm) {
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn an_auto_ballooned_guest_that_leaves_dimms_offline_boots_as_before() {
     let turn = turn();
-    let vm = Vm::new(101)
-        .without_hotplug()
-        .cores(1)
-        .memory(2048)
-        .balloon(1536);
+    let vm = Vm::new(101).without_hotplug().cores(1).memory(2048).balloon(1536);
     let vm = vm.set("args", "-append memhp_default_state=offline");
     let (before, prepared) = boot(&turn, &vm, "{max: 150%}");
     let (after, _) = boot(&turn, &prepared, "{max: 150%}");
     // The guest does depend on the advice: with memory hotplug, it has less than its first GiB.
-    let with_dimms = vm
-        .without("balloon")
-        .set("hotplug", "memory")
-        .set("numa", 1);
+    let with_dimms = vm.without("balloon").set("hotplug", "memory").set("numa", 1);
     let (offline, _) = boot(&turn, &with_dimms, "{max: 150%}");
     println!("CPUs and MiB: {before:?}, then {after:?}; with DIMMs {offline:?}");
     // The second possible vCPU takes some memory.

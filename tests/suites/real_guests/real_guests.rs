@@ -3,11 +3,7 @@
 //! Ignored unless asked for (`cargo test --workspace --test real_guests -- --ignored`): they need QEMU, busybox, cpio and a kernel, and fail
 //! without. For the kernel, unpack Debian's linux-image-cloud-amd64 into `target/guest`. They want a machine of their own.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod common_guests;
 mod containers;

@@ -23,10 +23,7 @@ fn the_self_test_passes_with_a_real_kernel() {
     let path = |name| format!("kernel/drivers/virtio/virtio{name}.ko");
     let line = |name| format!("{}: {}\n", path(name), drivers.map(path).join(" "));
     let modules = format!("lib/modules/{release}");
-    node.write(
-        &format!("{modules}/modules.dep"),
-        &["_pci", "_balloon", "_mem"].map(line).concat(),
-    );
+    node.write(&format!("{modules}/modules.dep"), &["_pci", "_balloon", "_mem"].map(line).concat());
     for directory in ["boot", &format!("{modules}/kernel")] {
         symlink(format!("{home}/{directory}"), node.path(directory)).unwrap();
     }

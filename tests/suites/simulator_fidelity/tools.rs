@@ -1,11 +1,7 @@
 //! The behaviour of the simulated `qm` and `pvesh` beyond the recordings: PVE's rules as read from its source
 //! (`qemu-server: QemuServer.pm, API2/Qemu.pm, CGroup.pm`), and faults on request.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use crate::support;
 
@@ -23,8 +19,7 @@ fn scope(node: &Node, file: &str) -> String {
 /// The pending section of VM 101's config file, without its title.
 fn pending(node: &Node) -> String {
     let text = node.conf(101);
-    text.split_once("[PENDING]\n")
-        .map_or(String::new(), |(_, pending)| pending.to_owned())
+    text.split_once("[PENDING]\n").map_or(String::new(), |(_, pending)| pending.to_owned())
 }
 
 fn set(node: &Node, options: &str) -> Run {
@@ -34,11 +29,9 @@ fn set(node: &Node, options: &str) -> Run {
 #[test]
 fn a_cpu_limit_is_cut_to_whole_percents_and_zero_lifts_it() {
     let node = Node::with([Vm::new(101)]);
-    for (limit, file) in [
-        ("0.5", "50000 100000\n"),
-        ("2.3", "229000 100000\n"),
-        ("0", "max 100000\n"),
-    ] {
+    for (limit, file) in
+        [("0.5", "50000 100000\n"), ("2.3", "229000 100000\n"), ("0", "max 100000\n")]
+    {
         set(&node, &format!("--cpulimit {limit}")).succeeded();
         assert_eq!(scope(&node, "cpu.max"), file, "{limit}");
         assert!(node.conf(101).contains(&format!("cpulimit: {limit}\n")));
@@ -79,11 +72,7 @@ fn a_cpu_weight_beyond_the_kernels_is_clamped() {
 fn a_stopped_vm_takes_a_limit_into_its_config_only() {
     let node = Node::with([Vm::new(101).stopped()]);
     set(&node, "--cpulimit 2 --cores 8").succeeded();
-    assert!(
-        node.conf(101).contains("cores: 8\ncpulimit: 2\n"),
-        "{}",
-        node.conf(101)
-    );
+    assert!(node.conf(101).contains("cores: 8\ncpulimit: 2\n"), "{}", node.conf(101));
     assert_eq!(pending(&node), "");
 }
 
@@ -92,13 +81,9 @@ fn of_several_options_one_may_fail_while_the_others_apply() {
     let node = Node::with([Vm::new(101)]);
     let run = set(&node, "--vcpus 9 --cpulimit 2 --cores 8 --onboot yes");
     assert_eq!(run.code, Some(255));
-    assert_eq!(
-        run.stdout,
-        "update VM 101: -cores 8 -cpulimit 2 -onboot 1 -vcpus 9\n"
-    );
+    assert_eq!(run.stdout, "update VM 101: -cores 8 -cpulimit 2 -onboot 1 -vcpus 9\n");
     assert!(
-        run.stderr
-            .starts_with("400 Parameter verification failed.\nvcpus: hotplug problem - "),
+        run.stderr.starts_with("400 Parameter verification failed.\nvcpus: hotplug problem - "),
         "{run:?}"
     );
     assert!(node.conf(101).contains("cpulimit: 2\n") && node.conf(101).contains("onboot: 1\n"));
@@ -109,30 +94,19 @@ fn of_several_options_one_may_fail_while_the_others_apply() {
 fn tags_apply_at_once_in_lower_case_sorted_and_each_once() {
     let node = Node::with([Vm::new(101)]);
     set(&node, "--tags Web;autoscale,web").succeeded();
-    assert!(
-        node.conf(101).contains("tags: autoscale;web\n"),
-        "{}",
-        node.conf(101)
-    );
+    assert!(node.conf(101).contains("tags: autoscale;web\n"), "{}", node.conf(101));
 }
 
 #[test]
 fn deleting_an_unset_option_is_a_warning_and_an_unknown_name_is_an_error() {
     let node = Node::with([Vm::new(101)]);
     let run = set(&node, "--delete affinity").succeeded();
-    assert_eq!(
-        run.stderr,
-        "cannot delete 'affinity' - not set in current configuration!\n"
-    );
+    assert_eq!(run.stderr, "cannot delete 'affinity' - not set in current configuration!\n");
     let run = set(&node, "--delete colour");
-    assert!(
-        run.stderr.contains("delete: unknown option 'colour'\n"),
-        "{run:?}"
-    );
+    assert!(run.stderr.contains("delete: unknown option 'colour'\n"), "{run:?}");
     let run = set(&node, "--vcpus 2 --delete vcpus");
     assert!(
-        run.stderr
-            .contains("delete: you can't use '-vcpus' and -delete vcpus' at the same time\n"),
+        run.stderr.contains("delete: you can't use '-vcpus' and -delete vcpus' at the same time\n"),
         "{run:?}"
     );
 }
@@ -144,19 +118,10 @@ fn deleting_a_running_vms_topology_waits_and_revert_takes_it_back() {
     assert_eq!(pending(&node), "delete: cores\n");
     let shown = node.qm(["pending", "101"]).succeeded().stdout;
     assert!(shown.contains("del cores: 4\n"), "{shown}");
-    let config = node
-        .pvesh([
-            "get",
-            "/nodes/pve1/qemu/101/pending",
-            "--output-format",
-            "json",
-        ])
-        .json();
+    let config =
+        node.pvesh(["get", "/nodes/pve1/qemu/101/pending", "--output-format", "json"]).json();
     assert!(
-        config
-            .as_array()
-            .unwrap()
-            .contains(&json!({"key": "cores", "value": 4, "delete": 1})),
+        config.as_array().unwrap().contains(&json!({"key": "cores", "value": 4, "delete": 1})),
         "{config}"
     );
     set(&node, "--revert cores").succeeded();
@@ -165,9 +130,7 @@ fn deleting_a_running_vms_topology_waits_and_revert_takes_it_back() {
 
 #[test]
 fn setting_a_pending_value_again_retries_the_change() {
-    let node = Node::with([Vm::new(101)
-        .guest(|guest| guest.releases_vcpus = false)
-        .vcpus(2)]);
+    let node = Node::with([Vm::new(101).guest(|guest| guest.releases_vcpus = false).vcpus(2)]);
     assert_eq!(set(&node, "--vcpus 1").code, Some(255));
     assert_eq!(pending(&node), "vcpus: 1\n");
     node.behave(101, |guest| guest.releases_vcpus = true);
@@ -182,10 +145,7 @@ fn a_refused_memory_dimm_keeps_those_already_given_back() {
     node.speed(20.0);
     node.behave(101, |guest| guest.releases_memory = false);
     let run = set(&node, "--memory 2048");
-    assert!(
-        run.stderr.contains("dimm3: error unplug memory module\n"),
-        "{run:?}"
-    );
+    assert!(run.stderr.contains("dimm3: error unplug memory module\n"), "{run:?}");
     assert!(node.conf(101).contains("memory: 3072\n"));
     assert_eq!(pending(&node), "memory: 2048\n");
     set(&node, "--revert memory").succeeded();
@@ -196,11 +156,7 @@ fn a_refused_memory_dimm_keeps_those_already_given_back() {
 fn memory_ends_where_the_ladder_has_a_step() {
     let node = Node::with([Vm::new(101).memory(16_896)]);
     set(&node, "--memory 17500").succeeded();
-    assert!(
-        node.conf(101).contains("memory: 18432\n"),
-        "{}",
-        node.conf(101)
-    );
+    assert!(node.conf(101).contains("memory: 18432\n"), "{}", node.conf(101));
     eventually("the last two DIMMs are there", || {
         let dimms = node.vm(101).dimms;
         dimms.get("dimm31") == Some(&512) && dimms.get("dimm32") == Some(&1024)
@@ -241,9 +197,7 @@ fn a_command_that_hangs_ends_with_its_node_however_that_ends() {
     assert!(hanging.try_wait().unwrap().is_none());
     // By SIGKILL.
     drop(node);
-    eventually("the command has ended", || {
-        hanging.try_wait().unwrap().is_some()
-    });
+    eventually("the command has ended", || hanging.try_wait().unwrap().is_some());
 }
 
 #[test]
@@ -270,10 +224,7 @@ fn a_vm_that_cannot_start_says_why() {
     for (vm, why) in [
         ("101", "NUMA needs to be enabled for memory hotplug\n"),
         ("102", "MAX 16 vcpus allowed per VM on this node\n"),
-        (
-            "103",
-            "cannot enable memory hotplugging with custom NUMA topology\n",
-        ),
+        ("103", "cannot enable memory hotplugging with custom NUMA topology\n"),
         ("104", "you can't start a vm if it's a template\n"),
         ("105", "VM 105 already running\n"),
         ("106", "VM is locked (backup)\n"),
@@ -286,27 +237,17 @@ fn a_vm_that_cannot_start_says_why() {
 #[test]
 fn a_task_over_the_api_succeeds_even_when_it_fails() {
     let node = Node::with([Vm::new(101).template()]);
-    let run = node.pvesh([
-        "create",
-        "/nodes/pve1/qemu/101/status/start",
-        "--output-format",
-        "json",
-    ]);
+    let run =
+        node.pvesh(["create", "/nodes/pve1/qemu/101/status/start", "--output-format", "json"]);
     assert_eq!(run.stderr, "you can't start a vm if it's a template\n");
-    assert!(
-        run.code == Some(0) && run.stdout.contains(":qmstart:101:root@pam:"),
-        "{run:?}"
-    );
+    assert!(run.code == Some(0) && run.stdout.contains(":qmstart:101:root@pam:"), "{run:?}");
 }
 
 #[test]
 fn without_a_proxy_another_nodes_method_is_refused() {
     let node = Node::with([Vm::new(101)]);
     let run = node.pvesh(["--noproxy", "get", "/nodes/pve2/qemu"]);
-    assert_eq!(
-        (run.code, run.stderr.as_str()),
-        (Some(255), "proxy loop detected - aborting\n")
-    );
+    assert_eq!((run.code, run.stderr.as_str()), (Some(255), "proxy loop detected - aborting\n"));
 }
 
 #[test]
@@ -318,10 +259,7 @@ fn a_fault_can_fail_lie_or_only_warn() {
          - {command: qm, args: set 101 --vcpus, times: 3, do: warn, text: 'perl: warning: Setting locale failed.'}\n",
     );
     let failed = set(&node, "--vcpus 2");
-    assert_eq!(
-        (failed.code, failed.stderr.as_str()),
-        (Some(111), "ipcc_send_rec failed\n")
-    );
+    assert_eq!((failed.code, failed.stderr.as_str()), (Some(111), "ipcc_send_rec failed\n"));
     for _ in 0..2 {
         let lied = set(&node, "--vcpus 2").succeeded();
         assert_eq!(lied.stdout, "");
@@ -360,10 +298,7 @@ fn a_change_can_be_left_pending_without_a_word() {
     let node = Node::with([Vm::new(101)]);
     node.faults("- {command: qm, args: --vcpus, times: 1, do: leave_pending}");
     let run = set(&node, "--vcpus 2").succeeded();
-    assert_eq!(
-        (run.stderr.as_str(), pending(&node).as_str()),
-        ("", "vcpus: 2\n")
-    );
+    assert_eq!((run.stderr.as_str(), pending(&node).as_str()), ("", "vcpus: 2\n"));
 }
 
 #[test]
@@ -371,10 +306,7 @@ fn a_mistake_in_the_faults_ends_every_command() {
     let node = Node::with([Vm::new(101)]);
     node.faults("- {command: qm, args: set, do: explode}");
     let run = node.qm(["list"]);
-    assert!(
-        run.code == Some(70) && run.stderr.contains("no such fault"),
-        "{run:?}"
-    );
+    assert!(run.code == Some(70) && run.stderr.contains("no such fault"), "{run:?}");
 }
 
 #[test]

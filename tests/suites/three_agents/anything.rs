@@ -83,10 +83,7 @@ impl Fate<'_> {
         let from = self.testbed.served.owner(vm).unwrap();
         let able = |node| self.testbed.served.is_able(node);
         if from != to && able(from) && able(to) {
-            self.log(format_args!(
-                "VM {vm} moves from {} to {}",
-                NODES[from], NODES[to]
-            ));
+            self.log(format_args!("VM {vm} moves from {} to {}", NODES[from], NODES[to]));
             self.testbed.migrate(vm, to);
             self.moves += 1;
         }
@@ -94,12 +91,7 @@ impl Fate<'_> {
 
     fn break_something(&mut self) {
         let node = self.any_node();
-        let faults = [
-            Fault::CutOff,
-            Fault::CutOffAbruptly,
-            Fault::Hangs,
-            Fault::NoAgent,
-        ];
+        let faults = [Fault::CutOff, Fault::CutOffAbruptly, Fault::Hangs, Fault::NoAgent];
         let fault = faults[self.dice.usize(0..faults.len())];
         let until = Instant::now() + Duration::from_millis(self.dice.u64(500..8_000));
         self.log(format_args!("{}: {fault:?}", NODES[node]));
@@ -199,10 +191,7 @@ fn all_is_well_again(testbed: &Testbed, lost_writes: bool) {
             testbed.vcpus(node, vm) >= 3
         });
         let facts = testbed.facts(vm).unwrap();
-        assert_eq!(
-            facts["baseline"]["vcpus"], 1,
-            "what it had at first: {facts:#}"
-        );
+        assert_eq!(facts["baseline"]["vcpus"], 1, "what it had at first: {facts:#}");
         let runs = (0..NODES.len()).filter(|node| testbed.vcpus(*node, vm) > 0);
         assert_eq!(runs.collect::<Vec<_>>(), [node]);
     }
@@ -239,31 +228,20 @@ fn no_two_within_a_cool_down(of_vm: &[Set]) {
 fn none_without_a_quorum(sets: &[Set], eras: &[Era]) {
     for set in sets {
         // The last moment at which the node could change something: an era lasts until the next era begins.
-        let until = eras
-            .windows(2)
-            .filter(|pair| pair[0].able[set.node])
-            .map(|pair| pair[1].from_ms);
+        let until =
+            eras.windows(2).filter(|pair| pair[0].able[set.node]).map(|pair| pair[1].from_ms);
         let is_able = |era: &&Era| era.from_ms <= set.at_ms;
         let now = eras.iter().rfind(is_able).unwrap();
         let last = until.filter(|until| *until <= set.at_ms).max().unwrap_or(0);
         let since = set.at_ms - last;
-        assert!(
-            now.able[set.node] || since < ON_ITS_WAY_MS,
-            "{set:?}, {since} ms after: {eras:?}"
-        );
+        assert!(now.able[set.node] || since < ON_ITS_WAY_MS, "{set:?}, {since} ms after: {eras:?}");
     }
 }
 
 /// Beside a report every two minutes, only events cause writes: a change, a move, a start, or the loss of an earlier write. A write that a fault
 /// interrupts is repeated.
 fn few_writes(fate: &Fate<'_>, sets: usize) {
-    let Fate {
-        moves,
-        starts,
-        faults,
-        losses,
-        ..
-    } = fate;
+    let Fate { moves, starts, faults, losses, .. } = fate;
     let accepted = fate.testbed.served.accepted();
     let replaced = |directory: &str| {
         let paths = accepted.iter().map(|one| one.path.as_str());

@@ -25,13 +25,9 @@ fn a_container_is_taken_over_where_it_is_restarted_and_released_there() {
         let containers = testbed.node(node).truth().containers;
         containers.get(&200).and_then(|ct| ct.cpu_limit)
     };
-    eventually("its agent grows it", || {
-        cpu_limit(0).is_some_and(|cpu_limit| cpu_limit >= 3.0)
-    });
+    eventually("its agent grows it", || cpu_limit(0).is_some_and(|cpu_limit| cpu_limit >= 3.0));
     eventually("the agent writes the shared data", || {
-        testbed
-            .facts(200)
-            .is_some_and(|facts| !facts["changes"]["cpu"].is_null())
+        testbed.facts(200).is_some_and(|facts| !facts["changes"]["cpu"].is_null())
     });
     let before = testbed.facts(200).unwrap();
     assert_eq!(before["owner"], "pve1");
@@ -44,21 +40,14 @@ fn a_container_is_taken_over_where_it_is_restarted_and_released_there() {
     });
     assert_eq!(testbed.facts(200).unwrap()["owner"], "pve1");
     ha_state(&testbed, "started");
-    eventually("the guest has a new owner", || {
-        testbed.facts(200).unwrap()["owner"] == "pve2"
-    });
-    assert_eq!(
-        testbed.facts(200).unwrap()["baseline"]["cpulimit"],
-        before["baseline"]["cpulimit"]
-    );
+    eventually("the guest has a new owner", || testbed.facts(200).unwrap()["owner"] == "pve2");
+    assert_eq!(testbed.facts(200).unwrap()["baseline"]["cpulimit"], before["baseline"]["cpulimit"]);
 
     testbed.node(1).agent(["release", "200"]).succeeded();
     let conf = testbed.node(1).read(&container_config("pve2", 200));
     assert!(conf.contains("cpulimit: 1\n"), "{conf}");
     assert!(!conf.contains("autoscale"), "{conf}");
-    eventually("the kernel has the limit of before", || {
-        cpu_limit(1) == Some(1.0)
-    });
+    eventually("the kernel has the limit of before", || cpu_limit(1) == Some(1.0));
     eventually("nothing is left of it", || testbed.facts(200).is_none());
     eventually("all see the same", || testbed.is_in_order());
 }

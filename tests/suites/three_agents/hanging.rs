@@ -23,16 +23,12 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     testbed.served.hang(2, Hang::All);
     let hung = now_ms();
     let no_answer = "has not answered for";
-    eventually("the log has the fault", || {
-        testbed.log(2).contains(no_answer)
-    });
+    eventually("the log has the fault", || testbed.log(2).contains(no_answer));
     testbed.set_load(0, 101, 10.0);
     testbed.set_load(2, 103, 10.0);
     let mut decided = testbed.decided_at_ms(2);
     for _ in 0..3 {
-        eventually("the agent decides again", || {
-            testbed.decided_at_ms(2) > decided
-        });
+        eventually("the agent decides again", || testbed.decided_at_ms(2) > decided);
         let next = testbed.decided_at_ms(2);
         let later = next - decided;
         // Each tick would take longer than the last one if the waits added up.
@@ -44,9 +40,7 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
     eventually("the agent decides for longer than a cooldown", || {
         testbed.decided_at_ms(2) > hung + 2 * COOLDOWN_MS
     });
-    eventually("the fault is why the VM does not grow", || {
-        testbed.why(2, 103).contains(no_answer)
-    });
+    eventually("the fault is why the VM does not grow", || testbed.why(2, 103).contains(no_answer));
     assert_eq!(testbed.sets(103), sets);
     assert_eq!(testbed.log(2).matches(no_answer).count(), 1);
 
@@ -61,26 +55,16 @@ fn an_agent_whose_etc_pve_hangs_goes_on_deciding_to_do_nothing() {
 fn an_agent_that_cannot_read_the_settings_of_the_cluster_changes_nothing_until_it_can() {
     let testbed = Testbed::with([vec![busy(101, 1.5)], vec![], vec![]]);
     // Only this one file, as when a process on the node holds it up.
-    testbed
-        .served
-        .hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
+    testbed.served.hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
     testbed.start_all();
-    eventually("the agent is paused", || {
-        testbed.why(0, 101).contains("paused the agent")
-    });
+    eventually("the agent is paused", || testbed.why(0, 101).contains("paused the agent"));
     let begun = testbed.decided_at_ms(0);
-    eventually("the agent keeps deciding", || {
-        testbed.decided_at_ms(0) > begun + 3_000
-    });
-    eventually("the reason names the file", || {
-        testbed.why(0, 101).contains(SETTINGS_FILE)
-    });
+    eventually("the agent keeps deciding", || testbed.decided_at_ms(0) > begun + 3_000);
+    eventually("the reason names the file", || testbed.why(0, 101).contains(SETTINGS_FILE));
     assert_eq!(testbed.sets(101), []);
 
     testbed.served.hang(0, Hang::None);
-    eventually("the agent reads them and grows the VM", || {
-        testbed.vcpus(0, 101) > 1
-    });
+    eventually("the agent reads them and grows the VM", || testbed.vcpus(0, 101) > 1);
     assert!(testbed.log(0).contains("config.yaml"));
 }
 
@@ -90,20 +74,14 @@ fn a_hanging_read_of_the_settings_delays_nothing_else() {
     let testbed = Testbed::with([vec![busy(101, 1.5)], vec![], vec![]]);
     testbed.start_all();
     eventually("its VM grows", || testbed.vcpus(0, 101) > 1);
-    testbed
-        .served
-        .hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
+    testbed.served.hang(0, Hang::Opening(SETTINGS_FILE.to_owned()));
     // The agent reads the file every 30 s.
-    eventually("the agent reads the file", || {
-        testbed.served.is_waited_for(0)
-    });
+    eventually("the agent reads the file", || testbed.served.is_waited_for(0));
     let had = testbed.vcpus(0, 101);
     testbed.set_load(0, 101, 12.0);
     eventually("its VM grows on", || testbed.vcpus(0, 101) > had);
     let between = testbed.decided_at_ms(0);
-    eventually("the agent decides as often", || {
-        testbed.decided_at_ms(0) > between
-    });
+    eventually("the agent decides as often", || testbed.decided_at_ms(0) > between);
     assert!(testbed.served.is_waited_for(0));
 
     testbed.change_settings(|text| text.replace("max: 16", "max: 12"));

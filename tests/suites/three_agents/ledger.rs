@@ -41,9 +41,7 @@ fn follow(file: PathBuf, end: Arc<AtomicBool>) -> thread::JoinHandle<SizeHistory
 fn truth(allocations: &SizeHistory, from: i64, to: i64) -> i64 {
     let ends = allocations.keys().skip(1).copied().chain([i64::MAX]);
     let parts = allocations.iter().zip(ends);
-    parts
-        .map(|((begin, vcpus), end)| vcpus * (end.min(to) - from.max(*begin)).max(0))
-        .sum()
+    parts.map(|((begin, vcpus), end)| vcpus * (end.min(to) - from.max(*begin)).max(0)).sum()
 }
 
 /// The start, the end and the sum `core_us` of each segment in the ledger of `node`.
@@ -70,9 +68,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     eventually("and leaves it alone then", || testbed.has_settled(0, VM));
     testbed.migrate(VM, 1);
     testbed.set_load(1, VM, 4.0);
-    eventually("its new node takes it over", || {
-        testbed.facts(VM).unwrap()["owner"] == "pve2"
-    });
+    eventually("its new node takes it over", || testbed.facts(VM).unwrap()["owner"] == "pve2");
     let has = testbed.vcpus(1, VM);
     eventually("the guest grows there", || testbed.vcpus(1, VM) > has);
     // The agent writes the arrival of a VM after a minute at the latest.
@@ -83,9 +79,7 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     testbed.kill_agent(1);
     pause(Duration::from_secs(3));
     testbed.start(1);
-    eventually("the agent decides again", || {
-        testbed.decided_at_ms(1) > killed as u64 + 3_000
-    });
+    eventually("the agent decides again", || testbed.decided_at_ms(1) > killed as u64 + 3_000);
     pause(Duration::from_secs(3));
     (0..NODES.len()).for_each(|node| testbed.stop_agent(node));
     end.store(true, Ordering::Relaxed);
@@ -106,35 +100,15 @@ fn after_a_migration_and_a_kill_the_ledgers_are_exact_to_a_second() {
     all.sort_unstable();
     // At least one segment before the migration, one after it, and one after the kill.
     assert!(all.len() >= 3, "{all:?}");
-    assert!(
-        all.windows(2).all(|two| two[0].1 <= two[1].0),
-        "charged twice: {all:?}"
-    );
-    let [charged, really] = [2, 3].map(|which| {
-        all.iter()
-            .map(|one| if which == 2 { one.2 } else { one.3 })
-            .sum::<i64>()
-    });
-    println!(
-        "{} core-seconds charged, {} expected",
-        charged as f64 / 1e6,
-        really as f64 / 1e6
-    );
+    assert!(all.windows(2).all(|two| two[0].1 <= two[1].0), "charged twice: {all:?}");
+    let [charged, really] = [2, 3]
+        .map(|which| all.iter().map(|one| if which == 2 { one.2 } else { one.3 }).sum::<i64>());
+    println!("{} core-seconds charged, {} expected", charged as f64 / 1e6, really as f64 / 1e6);
     // A change counts from the moment at which the agent reads the new value: on a busy machine, part of a second later.
-    let most = histories
-        .iter()
-        .flat_map(SizeHistory::values)
-        .max()
-        .unwrap();
-    assert!(
-        (charged - really).abs() <= most * 1_000_000,
-        "{charged} is not {really}: {all:?}"
-    );
+    let most = histories.iter().flat_map(SizeHistory::values).max().unwrap();
+    assert!((charged - really).abs() <= most * 1_000_000, "{charged} is not {really}: {all:?}");
     // The ledger shows the time in which the agent did not run.
-    let shown = testbed
-        .node(1)
-        .agent(["ledger", "101", "--output-format", "json"])
-        .succeeded()
-        .json();
+    let shown =
+        testbed.node(1).agent(["ledger", "101", "--output-format", "json"]).succeeded().json();
     assert!(shown["total"]["unseen"].as_i64().unwrap() >= 3, "{shown}");
 }

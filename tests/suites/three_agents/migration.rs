@@ -21,18 +21,14 @@ fn a_vm_that_migrates_is_taken_over_with_all_that_is_known_of_it() {
 
     testbed.migrate(101, 1);
     testbed.set_load(1, 101, 10.0);
-    eventually("its new node takes it over", || {
-        testbed.facts(101).unwrap()["owner"] == "pve2"
-    });
+    eventually("its new node takes it over", || testbed.facts(101).unwrap()["owner"] == "pve2");
     let taken = testbed.facts(101).unwrap();
     assert_eq!(taken["term"], 2);
     for kept in ["baseline", "changes", "learned"] {
         assert_eq!(taken[kept], before[kept], "{kept}");
     }
     let has = testbed.vcpus(1, 101);
-    eventually("the guest waits for the cooldown", || {
-        testbed.why(1, 101).contains("cool")
-    });
+    eventually("the guest waits for the cooldown", || testbed.why(1, 101).contains("cool"));
     eventually("the guest grows there", || testbed.vcpus(1, 101) > has);
     let first = testbed.sets(101)[by_pve1];
     assert_eq!(first.node, 1);
@@ -44,11 +40,7 @@ fn a_vm_that_migrates_is_taken_over_with_all_that_is_known_of_it() {
         changes(&testbed.facts(101).unwrap()) > changes(&before)
     });
     eventually("all see the same again", || testbed.is_in_order());
-    assert!(
-        testbed.why(0, 101).contains("pve2"),
-        "{}",
-        testbed.why(0, 101)
-    );
+    assert!(testbed.why(0, 101).contains("pve2"), "{}", testbed.why(0, 101));
     let late = testbed.sets(101).split_off(by_pve1);
     assert!(late.iter().all(|set| set.node == 1), "{late:?}");
 }

@@ -43,10 +43,7 @@ impl Mount {
         config.n_threads = Some(THREADS);
         let served = Arc::clone(served);
         let session = Session::new(OneNode { served, node }, at, &config)?;
-        Ok(Self {
-            at: at.to_owned(),
-            _session: session.spawn()?,
-        })
+        Ok(Self { at: at.to_owned(), _session: session.spawn()? })
     }
 }
 

@@ -40,10 +40,7 @@ impl Names {
         let number = self.next;
         self.next += 1;
         self.numbers.insert(path.to_owned(), number);
-        let file = File {
-            path: path.to_owned(),
-            open: 0,
-        };
+        let file = File { path: path.to_owned(), open: 0 };
         self.files.insert(number, file);
         number
     }

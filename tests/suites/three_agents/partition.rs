@@ -15,9 +15,7 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     testbed.start_all();
     for (node, vm) in [101, 102, 103].into_iter().enumerate() {
         eventually("each agent grows its VM", || testbed.vcpus(node, vm) > 1);
-        eventually("the agent writes the shared data", || {
-            testbed.facts(vm).is_some()
-        });
+        eventually("the agent writes the shared data", || testbed.facts(vm).is_some());
     }
     // A change that the partition interrupts would report the lost quorum a second time.
     eventually("no change is in progress", || testbed.has_settled(2, 103));
@@ -27,22 +25,16 @@ fn the_agent_of_a_node_that_is_cut_off_changes_nothing_and_goes_on_when_it_is_ba
     testbed.set_load(0, 101, 10.0);
     testbed.set_load(2, 103, 10.0);
     let no_quorum = "the cluster has no quorum";
-    eventually("the log has the fault", || {
-        testbed.log(2).contains(no_quorum)
-    });
+    eventually("the log has the fault", || testbed.log(2).contains(no_quorum));
     eventually("its VM is left alone", || testbed.why(2, 103) == no_quorum);
     let pause = testbed.node(2).agent(["pause", "--cluster"]);
     assert_eq!(pause.code, Some(1), "nobody would hear of it: {pause:?}");
     eventually("the others go on", || testbed.vcpus(0, 101) >= 10);
     let had = testbed.vcpus(2, 103);
     let long = cut_off + BELIEVED_MS + 2 * COOLDOWN_MS;
-    eventually("the agent decides for longer than a cooldown", || {
-        testbed.decided_at_ms(2) > long
-    });
+    eventually("the agent decides for longer than a cooldown", || testbed.decided_at_ms(2) > long);
     let of_103 = testbed.sets(103);
-    let late = of_103
-        .iter()
-        .filter(|set| set.at_ms > cut_off + BELIEVED_MS);
+    let late = of_103.iter().filter(|set| set.at_ms > cut_off + BELIEVED_MS);
     assert_eq!(late.count(), 0, "{of_103:?}, cut off at {cut_off}");
     assert_eq!(testbed.vcpus(2, 103), had);
     let shared = testbed.served.accepted();

@@ -39,14 +39,9 @@ fn a_pause_of_the_cluster_stops_every_agent_until_any_node_takes_it_back() {
     // By then the outcome of a running change is stored.
     let at_rest = stopped + COOLDOWN_MS;
     let shared = testbed.served.accepted();
-    let written = shared
-        .iter()
-        .filter(|one| one.at_ms > at_rest && one.path.starts_with("vm-autoscale/"));
-    assert_eq!(
-        written.count(),
-        0,
-        "agents at rest write nothing: {shared:?}"
-    );
+    let written =
+        shared.iter().filter(|one| one.at_ms > at_rest && one.path.starts_with("vm-autoscale/"));
+    assert_eq!(written.count(), 0, "agents at rest write nothing: {shared:?}");
     for node in 0..NODES.len() {
         let overview = testbed.overview(node);
         assert_eq!(overview["pause"]["reason"], "storage is being moved");

@@ -33,9 +33,7 @@ fn serve(testbed: &Testbed, node: usize) -> Daemon {
     }
     let listen = format!("{}:9808", address(node));
     let web = testbed.node(node).beside(["web", "--listen", &listen]);
-    eventually("the web service listens", || {
-        web.log().contains("the page is on")
-    });
+    eventually("the web service listens", || web.log().contains("the page is on"));
     web
 }
 
@@ -43,9 +41,7 @@ fn serve(testbed: &Testbed, node: usize) -> Daemon {
 fn ask(testbed: &Testbed, method: &str, path: &str, body: &Value) -> (u16, Value) {
     let socket = testbed.node(0).path("run/vm-autoscale/api.sock");
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream
-        .set_read_timeout(Some(Duration::from_secs(90)))
-        .unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(90))).unwrap();
     let body = body.to_string();
     let request = format!(
         "{method} /api/v1/{path} HTTP/1.1\r\nHost: pve1:9808\r\nOrigin: https://pve1:9808\r\n\
@@ -85,14 +81,8 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
     let alert = json!({"alerts": [{"status": "firing", "labels": {"vmid": "102"},
         "annotations": {"vm_autoscale_cpu": "6"}, "fingerprint": "f1"}]});
     let (status, answer) = ask(&testbed, "POST", "hints/alertmanager", &alert);
-    assert_eq!(
-        (status, &answer["data"][0]["problem"]),
-        (200, &Value::Null),
-        "{answer}"
-    );
-    eventually("the VM on the other node grows", || {
-        testbed.vcpus(1, 102) == 6
-    });
+    assert_eq!((status, &answer["data"][0]["problem"]), (200, &Value::Null), "{answer}");
+    eventually("the VM on the other node grows", || testbed.vcpus(1, 102) == 6);
     let (status, answer) = ask(&testbed, "GET", "guests/qemu/102/hints", &json!({}));
     assert_eq!(status, 200, "{answer}");
     assert_eq!(answer["data"]["hints"][0]["by"], "root@pam");
@@ -104,26 +94,18 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
     eventually("the agents know the hook", || {
         ask(&testbed, "POST", "hooks/ci", &json!({})).0 == 200
     });
-    eventually("the VM on the other node grows again", || {
-        testbed.vcpus(1, 102) == 7
-    });
+    eventually("the VM on the other node grows again", || testbed.vcpus(1, 102) == 7);
 
     for path in ["history", "ledger", "trends"] {
         let path = format!("guests/qemu/101/{path}");
-        eventually(
-            "the past of the VM is there, without the part of pve3",
-            || {
-                let (status, answer) = ask(&testbed, "GET", &path, &json!({}));
-                let missing = &answer["data"]["missing"];
-                status == 200 && missing[0]["node"] == "pve3" && missing[1].is_null()
-            },
-        );
+        eventually("the past of the VM is there, without the part of pve3", || {
+            let (status, answer) = ask(&testbed, "GET", &path, &json!({}));
+            let missing = &answer["data"]["missing"];
+            status == 200 && missing[0]["node"] == "pve3" && missing[1].is_null()
+        });
     }
     let (_, all) = ask(&testbed, "GET", "cluster/overview", &json!({}));
-    assert_eq!(
-        all["data"]["nodes"][1]["report"]["guests"][0]["vmid"], 102,
-        "{all}"
-    );
+    assert_eq!(all["data"]["nodes"][1]["report"]["guests"][0]["vmid"], 102, "{all}");
     assert_eq!(all["data"]["missing"][0]["node"], "pve3");
     let (_, bill) = ask(&testbed, "GET", "cluster/ledger?by=pool", &json!({}));
     assert_eq!(bill["data"]["other_nodes"], json!(["pve2"]), "{bill}");
@@ -141,16 +123,10 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
         let guests = known["data"].as_array().unwrap();
         guests.iter().any(|vm| vm["vmid"] == 102)
     };
-    eventually("the first node sees no managed guest there", || {
-        !sees_guest()
-    });
+    eventually("the first node sees no managed guest there", || !sees_guest());
     for (method, route) in [("GET", "doctor"), ("POST", "manage")] {
-        let (status, answer) = ask(
-            &testbed,
-            method,
-            &format!("guests/qemu/102/{route}"),
-            &json!({}),
-        );
+        let (status, answer) =
+            ask(&testbed, method, &format!("guests/qemu/102/{route}"), &json!({}));
         assert_eq!(status, 200, "{route}: {answer}");
     }
     eventually("the first node sees the guest again", sees_guest);

@@ -12,16 +12,8 @@ use crate::cluster_fs::{Change, Errno as Refusal};
 /// The group www-data.
 const WWW_DATA: u32 = 33;
 /// The files that pmxcfs generates in its root directory.
-const MADE_UP: [&str; 8] = [
-    ".clusterlog",
-    ".members",
-    ".rrd",
-    ".version",
-    ".vmlist",
-    "local",
-    "lxc",
-    "qemu-server",
-];
+const MADE_UP: [&str; 8] =
+    [".clusterlog", ".members", ".rrd", ".version", ".vmlist", "local", "lxc", "qemu-server"];
 
 /// The file system as one node sees it.
 #[derive(Debug)]
@@ -121,28 +113,20 @@ impl OneNode {
         }
         state.hidden += 1;
         let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
-        let hidden = format!(
-            "{directory}/.fuse_hidden{:08x}{:08x}",
-            self.node, state.hidden
-        );
+        let hidden = format!("{directory}/.fuse_hidden{:08x}{:08x}", self.node, state.hidden);
         self.rename_now(state, path, hidden.trim_start_matches('/'))?;
         Ok(true)
     }
 
     fn rename_now(&self, state: &mut State, from: &str, to: &str) -> ChangeResult<()> {
-        let change = Change::Rename {
-            from: from.to_owned(),
-            to: to.to_owned(),
-        };
+        let change = Change::Rename { from: from.to_owned(), to: to.to_owned() };
         state.change(self.node, change).map_err(errno)?;
         state.names[self.node].moved(from, to);
         Ok(())
     }
 
     fn unlink_now(&self, state: &mut State, path: &str) -> ChangeResult<()> {
-        let change = Change::Unlink {
-            path: path.to_owned(),
-        };
+        let change = Change::Unlink { path: path.to_owned() };
         state.change(self.node, change).map_err(errno)?;
         state.names[self.node].gone(path);
         Ok(())
@@ -205,9 +189,7 @@ impl OneNode {
     pub(crate) fn remove_dir(&self, directory: INodeNo, name: &OsStr) -> ChangeResult<()> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
-        state
-            .change(self.node, Change::RemoveDir { path: path.clone() })
-            .map_err(errno)?;
+        state.change(self.node, Change::RemoveDir { path: path.clone() }).map_err(errno)?;
         state.names[self.node].gone(&path);
         Ok(())
     }
@@ -246,9 +228,7 @@ impl OneNode {
         let mut state = self.enter();
         let path = self.path(&state, file)?;
         let offset = usize::try_from(offset).map_err(|_| Errno::EFBIG)?;
-        state
-            .change(self.node, Change::Write { path, offset, data })
-            .map_err(errno)
+        state.change(self.node, Change::Write { path, offset, data }).map_err(errno)
     }
 
     /// A process closes a file. A hidden file is removed when the last process closes it.
@@ -277,17 +257,11 @@ impl OneNode {
         }
         if let Some(size) = wanted.size {
             let size = usize::try_from(size).map_err(|_| Errno::EFBIG)?;
-            let change = Change::Truncate {
-                path: path.clone(),
-                size,
-            };
+            let change = Change::Truncate { path: path.clone(), size };
             state.change(self.node, change).map_err(errno)?;
         }
         if let Some(mtime_s) = wanted.mtime_s {
-            let change = Change::SetTime {
-                path: path.clone(),
-                mtime_s,
-            };
+            let change = Change::SetTime { path: path.clone(), mtime_s };
             state.change(self.node, change).map_err(errno)?;
         }
         self.attributes(&mut state, &path)
@@ -325,10 +299,7 @@ pub(crate) struct Wanted {
 
 #[test]
 fn a_generated_file_changes_only_with_a_request_of_its_attributes() {
-    let node = OneNode {
-        served: Arc::default(),
-        node: 0,
-    };
+    let node = OneNode { served: Arc::default(), node: 0 };
     let list = node.lookup(INodeNo::ROOT, ".vmlist".as_ref()).unwrap().ino;
     let before = node.read(list).unwrap();
     let path = "nodes/pve1/qemu-server/103.conf".to_owned();

@@ -43,20 +43,14 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
     eventually("the ordering node has both orders in its history", || {
         orders_in_history(&testbed, 0) == 2
     });
-    eventually("the other agent releases its VM", || {
-        is_released(&testbed, 1, 102)
-    });
+    eventually("the other agent releases its VM", || is_released(&testbed, 1, 102));
     assert!(testbed.facts(103).is_some(), "nobody else may change it");
 
     testbed.start(2);
-    eventually("the agent that starts does the same", || {
-        is_released(&testbed, 2, 103)
-    });
+    eventually("the agent that starts does the same", || is_released(&testbed, 2, 103));
     for vm in VMS {
         let order = format!("vm-autoscale/releases/{vm}.json");
-        eventually("no order is left", || {
-            testbed.served.agreed(&order).is_none()
-        });
+        eventually("no order is left", || testbed.served.agreed(&order).is_none());
     }
     eventually("all see the same", || testbed.is_in_order());
 }

@@ -16,29 +16,19 @@ fn a_new_vm_under_an_old_number_inherits_nothing() {
     testbed.start_all();
     eventually("its agent grows it", || testbed.vcpus(0, 101) > 1);
     eventually("the agent writes the shared data", || {
-        testbed
-            .facts(101)
-            .is_some_and(|facts| !facts["learned"].is_null())
+        testbed.facts(101).is_some_and(|facts| !facts["learned"].is_null())
     });
     assert_eq!(testbed.facts(101).unwrap()["baseline"]["vcpus"], 1);
 
     testbed.destroy(101);
     let new = busy(101, 10.0).vcpus(3);
-    testbed.create(
-        1,
-        &with_identity(new, "66666666-7777-4888-9999-000000000000"),
-    );
-    eventually("the guest grows on its own node", || {
-        testbed.vcpus(1, 101) >= 10
-    });
+    testbed.create(1, &with_identity(new, "66666666-7777-4888-9999-000000000000"));
+    eventually("the guest grows on its own node", || testbed.vcpus(1, 101) >= 10);
     eventually("the agent reports it", || {
         testbed.facts(101).unwrap()["changes"]["cpu"]["node"] == "pve2"
     });
     let facts = testbed.facts(101).unwrap();
-    assert_eq!(
-        facts["baseline"]["vcpus"], 3,
-        "what it had is put back on release: {facts:#}"
-    );
+    assert_eq!(facts["baseline"]["vcpus"], 3, "what it had is put back on release: {facts:#}");
     let changes = facts["learned"]["cpu"]["changes"].as_array().unwrap();
     // A running change may not be recorded yet. No change of the former VM is recorded.
     let begun = testbed.sets_on(1).len();

@@ -86,10 +86,7 @@ impl Default for Served {
             waiting: Default::default(),
         };
         state.note_era();
-        Self {
-            state: Mutex::new(state),
-            released: Condvar::new(),
-        }
+        Self { state: Mutex::new(state), released: Condvar::new() }
     }
 }
 

@@ -107,11 +107,7 @@ impl Testbed {
                 node: Node::under(root, &[], shape, vms),
             });
         }
-        let testbed = Self {
-            served,
-            machines,
-            specs: RefCell::new(specs),
-        };
+        let testbed = Self { served, machines, specs: RefCell::new(specs) };
         testbed.change_settings(|_| SETTINGS.to_owned());
         testbed
     }

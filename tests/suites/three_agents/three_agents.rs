@@ -8,11 +8,7 @@
 //! Ignored unless asked for (`cargo test --workspace --features tls --test three_agents -- --ignored`): they need FUSE and the right to
 //! mount, and fail without. Each test mounts in a namespace of its own, so that nothing stays mounted however it ends.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use pve_sim::cluster_fs;
 use vm_autoscale_support as support;

@@ -26,13 +26,9 @@ fn a_hint_and_a_limit_are_valid_on_the_node_to_which_the_vm_migrates() {
     testbed.change_settings(|text| text.replace("{cpu:", "{allow: {cpu: {max: 4..12}}, cpu:"));
     testbed.start_all();
     let first = testbed.node(0);
-    first
-        .agent(["hint", "101", "--cpu", "6", "--for", "1h"])
-        .succeeded();
+    first.agent(["hint", "101", "--cpu", "6", "--for", "1h"]).succeeded();
     first.agent(["limits", "101", "--cpu", "..8"]).succeeded();
-    eventually("the VM has what the hint asks for", || {
-        testbed.vcpus(0, 101) == 6
-    });
+    eventually("the VM has what the hint asks for", || testbed.vcpus(0, 101) == 6);
     eventually("its node knows both", || {
         let vm = known(&testbed, 0, 101);
         vm["hints"].is_array() && vm["cpu"]["max"] == 8.0
@@ -48,13 +44,8 @@ fn a_hint_and_a_limit_are_valid_on_the_node_to_which_the_vm_migrates() {
     for kept in ["hints", "limits"] {
         assert_eq!(after[kept], before[kept], "{kept}");
     }
-    testbed
-        .node(1)
-        .agent(["hint", "101", "--withdraw"])
-        .succeeded();
-    eventually("the hint is withdrawn there", || {
-        known(&testbed, 1, 101)["hints"].is_null()
-    });
+    testbed.node(1).agent(["hint", "101", "--withdraw"]).succeeded();
+    eventually("the hint is withdrawn there", || known(&testbed, 1, 101)["hints"].is_null());
 
     testbed.destroy(101);
     let new = with_uuid(busy(101, 15.0), "66666666-7777-4888-9999-000000000000");

@@ -27,9 +27,7 @@ const ORDINARY: Trial = Trial {
 
 /// A trial for each kind and size of guest.
 fn kinds(trial: Trial) -> Vec<Trial> {
-    let container = System::Container {
-        has_huge_pages: true,
-    };
+    let container = System::Container { has_huge_pages: true };
     let kinds = [
         (System::Linux, BalloonSpeed::KVM, true),
         (System::Linux, BalloonSpeed::KVM, false),
@@ -37,13 +35,7 @@ fn kinds(trial: Trial) -> Vec<Trial> {
         (container, BalloonSpeed::KVM, false),
     ];
     let sizes = |(system, balloon, plugs)| {
-        [2048, 4096, 16384].map(|memory| Trial {
-            system,
-            memory,
-            balloon,
-            plugs,
-            ..trial
-        })
+        [2048, 4096, 16384].map(|memory| Trial { system, memory, balloon, plugs, ..trial })
     };
     kinds.into_iter().flat_map(sizes).collect()
 }
@@ -91,12 +83,7 @@ fn growing_guests_survive_the_stated_rates_with_both_policies() {
     let mut trials = Vec::new();
     for tag in [LARGE, LARGE_BY_THRESHOLD] {
         for is_locked in [false, true] {
-            trials.extend(kinds(Trial {
-                tag,
-                is_locked,
-                full: 40,
-                ..ORDINARY
-            }));
+            trials.extend(kinds(Trial { tag, is_locked, full: 40, ..ORDINARY }));
         }
     }
     check(trials);
@@ -119,22 +106,14 @@ fn reduced_vms_and_crowds_survive_the_stated_rates() {
         rises_to: 90,
         ..ORDINARY
     });
-    let crowds = [40, 70].map(|full| Trial {
-        guests: 30,
-        full,
-        ..ORDINARY
-    });
+    let crowds = [40, 70].map(|full| Trial { guests: 30, full, ..ORDINARY });
     check([reduced, crowds].concat());
 }
 
 #[test]
 fn a_program_that_takes_little_at_once_gets_no_gigabytes() {
     for (full, mib) in [(70, 100), (85, 100), (70, 400)] {
-        let trial = Trial {
-            full,
-            speed: 2000,
-            ..ORDINARY
-        };
+        let trial = Trial { full, speed: 2000, ..ORDINARY };
         let growth = trial.largest_growth(mib);
         // The margin of 512 MiB, or five seconds of a rise that has taken this much in a second.
         assert!(growth <= 512 + 5 * mib, "{mib} MiB at {full} %: {growth}");

@@ -11,9 +11,7 @@ use crate::{describe, first_of};
 /// The stored form of `day`, with one line for each guest and each event.
 pub(crate) fn text(day: &Day) -> String {
     let json = serde_json::to_string(day).unwrap();
-    json.replace("{\"id\"", "\n{\"id\"")
-        .replace("{\"at\"", "\n{\"at\"")
-        + "\n"
+    json.replace("{\"id\"", "\n{\"id\"").replace("{\"at\"", "\n{\"at\"") + "\n"
 }
 
 /// Plays the stored day `name`, and fails if it has a failure of one of these `kinds`.
@@ -32,19 +30,13 @@ fn assert_lacks(name: &str, kinds: &[Kind]) {
 /// The growth of a neighbour holds the node above the target of pvestatd, which shrinks the VM while it needs most of its memory.
 #[test]
 fn an_auto_ballooned_vm_gets_its_memory_back_during_a_pause_beside_growth() {
-    assert_lacks(
-        "pause-beside-growth",
-        &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone],
-    );
+    assert_lacks("pause-beside-growth", &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone]);
 }
 
 /// The other auto-ballooned VMs use little of their memory, so pvestatd would shrink none.
 #[test]
 fn a_vm_without_a_range_keeps_its_size_on_a_node_below_the_ballooning_target() {
-    for name in [
-        "idle-neighbours-of-an-unmanaged-vm",
-        "growth-beside-an-unmanaged-vm",
-    ] {
+    for name in ["idle-neighbours-of-an-unmanaged-vm", "growth-beside-an-unmanaged-vm"] {
         assert_lacks(name, &[Kind::KillWithoutRange, Kind::KillBeyondAgent]);
     }
 }
@@ -56,10 +48,7 @@ fn an_edit_during_a_shrink_squeezes_no_guest() {
 
 #[test]
 fn a_release_does_not_wait_for_less_than_a_step_of_the_balloon() {
-    assert_lacks(
-        "release-on-a-full-node",
-        &[Kind::ReleaseWaits, Kind::CommandOvercommits],
-    );
+    assert_lacks("release-on-a-full-node", &[Kind::ReleaseWaits, Kind::CommandOvercommits]);
 }
 
 #[test]
@@ -92,10 +81,7 @@ fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
 /// The VM still needs its memory at the first release, and `rightsize` has left a `balloon` pending.
 #[test]
 fn a_second_release_takes_the_memory_of_a_grown_vm_back() {
-    assert_lacks(
-        "grown-vm-released-with-pending-size",
-        &[Kind::GuestKeepsMore],
-    );
+    assert_lacks("grown-vm-released-with-pending-size", &[Kind::GuestKeepsMore]);
 }
 
 #[test]
@@ -119,10 +105,7 @@ fn the_host_kills_only_a_grown_guest_where_the_sizes_fit() {
 /// The growth of a killed job fills with page cache. On the other day, pvestatd has already brought the node back to its target.
 #[test]
 fn an_unmanaged_auto_ballooned_vm_gets_its_memory_back_after_growth() {
-    for name in [
-        "killed-job-keeps-its-growth",
-        "neighbour-held-at-pvestatd-target",
-    ] {
+    for name in ["killed-job-keeps-its-growth", "neighbour-held-at-pvestatd-target"] {
         assert_lacks(name, &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone]);
     }
 }

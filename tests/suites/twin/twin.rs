@@ -34,11 +34,7 @@ const NODES: [(&str, Protection); 3] = [
 const ACTIONS: usize = 15;
 
 fn seeds() -> Range<u64> {
-    let variable = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|value| value.parse::<u64>().unwrap())
-    };
+    let variable = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     match (variable("TWIN_SEED"), variable("TWIN_DAYS")) {
         (None, None) => DEFAULT_SEEDS,
         (first, days) => {
@@ -72,10 +68,7 @@ fn show(title: &str, summary: &Summary<'_>) {
 }
 
 fn first_of(findings: &Findings, kind: Kind) -> Option<&Failure> {
-    findings
-        .failures
-        .iter()
-        .find(|failure| failure.kind == kind)
+    findings.failures.iter().find(|failure| failure.kind == kind)
 }
 
 /// The first failure of this `kind` in `day`, and what the agent did before it.
@@ -83,13 +76,9 @@ fn describe(day: &Day, findings: &Findings, kind: Kind) -> String {
     let Failure { at, what, .. } = first_of(findings, kind).unwrap();
     let before = &findings.log[..findings.log.partition_point(|(second, _)| second <= at)];
     let actions = before[before.len().saturating_sub(ACTIONS)..].iter();
-    let actions: String = actions
-        .map(|(at, action)| format!("  {} {action}\n", time(*at)))
-        .collect();
-    format!(
-        "\n{kind:?} at {}: {what}\n{day}The agent's last actions:\n{actions}",
-        time(*at)
-    )
+    let actions: String =
+        actions.map(|(at, action)| format!("  {} {action}\n", time(*at))).collect();
+    format!("\n{kind:?} at {}: {what}\n{day}The agent's last actions:\n{actions}", time(*at))
 }
 
 /// The same for the shortest list of events with which `day` still has such a failure.
@@ -101,9 +90,7 @@ fn describe_shortest(day: &Day, findings: &Findings, kind: Kind) -> String {
     };
     let mut day = day.clone();
     day.events.retain(|event| event.at <= last);
-    let day = shortest(&day, |day| {
-        first_of(&run_until(day, last).with_agent, kind).is_some()
-    });
+    let day = shortest(&day, |day| first_of(&run_until(day, last).with_agent, kind).is_some());
     describe(&day, &run_until(&day, last).with_agent, kind)
 }
 
@@ -113,17 +100,10 @@ type Played = (&'static str, Day, Run);
 /// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with [`BOUNDED_SEEDS`] for a rate above its bound.
 fn check(title: &str, headings: &[&str], days: &[Played]) {
     // The search for the shortest list runs a day dozens of times.
-    let report = if std::env::var_os("TWIN_SHRINK").is_some() {
-        describe_shortest
-    } else {
-        describe
-    };
+    let report =
+        if std::env::var_os("TWIN_SHRINK").is_some() { describe_shortest } else { describe };
     let runs = |heading: &str| {
-        Vec::from_iter(
-            days.iter()
-                .filter(|(of, ..)| *of == heading)
-                .map(|(.., run)| run),
-        )
+        Vec::from_iter(days.iter().filter(|(of, ..)| *of == heading).map(|(.., run)| run))
     };
     let groups = Vec::from_iter(headings.iter().map(|heading| (*heading, runs(heading))));
     show(title, &Summary(groups.clone()));
@@ -139,10 +119,8 @@ fn check(title: &str, headings: &[&str], days: &[Played]) {
     let mut wrong = String::new();
     for ((heading, kind), days) in found {
         let seeds = Vec::from_iter(days.iter().take(20).map(|(_, day, _)| day.seed));
-        let line = format!(
-            "{heading}: {kind:?} on {} days, first with the seeds {seeds:?}\n",
-            days.len()
-        );
+        let line =
+            format!("{heading}: {kind:?} on {} days, first with the seeds {seeds:?}\n", days.len());
         print!("{line}");
         let (_, day, run) = days[0];
         let is_forbidden = kind.is_forbidden();
@@ -181,11 +159,7 @@ fn days_with_tags_and_commands_pass_the_gate() {
         let day = generate::day(seed);
         let plugs = generate::with_virtio_mem(&day);
         let mut days = if day.sizes_fit {
-            vec![
-                ("roomy", generate::roomy(&plugs)),
-                ("sizes fit", plugs),
-                ("ceiling, fit", day),
-            ]
+            vec![("roomy", generate::roomy(&plugs)), ("sizes fit", plugs), ("ceiling, fit", day)]
         } else {
             vec![("overcommitted", plugs), ("ceiling, overc.", day)]
         };
@@ -196,18 +170,8 @@ fn days_with_tags_and_commands_pass_the_gate() {
             (heading, day, run)
         }))
     });
-    let headings = [
-        "sizes fit",
-        "overcommitted",
-        "roomy",
-        "ceiling, fit",
-        "ceiling, overc.",
-    ];
-    check(
-        "Days with tags and commands",
-        &headings,
-        &Vec::from_iter(days.into_iter().flatten()),
-    );
+    let headings = ["sizes fit", "overcommitted", "roomy", "ceiling, fit", "ceiling, overc."];
+    check("Days with tags and commands", &headings, &Vec::from_iter(days.into_iter().flatten()));
 }
 
 #[test]
@@ -217,25 +181,14 @@ fn days_with_opt_outs_and_on_small_nodes_pass_the_gate() {
             ("opt-outs", generate::with_opt_outs(&generate::day(seed)))
         } else {
             let day = generate::small_day(seed);
-            (
-                if day.sizes_fit {
-                    "small, fit"
-                } else {
-                    "small, overcom."
-                },
-                day,
-            )
+            (if day.sizes_fit { "small, fit" } else { "small, overcom." }, day)
         };
         let day = generate::with_virtio_mem(&day);
         let run = run(&day);
         (heading, day, run)
     });
     let headings = ["opt-outs", "small, fit", "small, overcom."];
-    check(
-        "Days with opt-outs, and days on nodes of 8 and 16 GiB",
-        &headings,
-        &days,
-    );
+    check("Days with opt-outs, and days on nodes of 8 and 16 GiB", &headings, &days);
 }
 
 #[test]
@@ -277,13 +230,7 @@ fn failovers_after_a_yes_pass_the_gate() {
     let runs = for_all_seeds(|seed| {
         let failover = Failover::draw(seed);
         let (with_agent, without) = (failover.run(true), failover.run(false));
-        (
-            failover,
-            Run {
-                with_agent,
-                without,
-            },
-        )
+        (failover, Run { with_agent, without })
     });
 
     let (mut ballooning, mut killed_without) = (0, 0);
@@ -299,10 +246,7 @@ fn failovers_after_a_yes_pass_the_gate() {
             );
         }
     }
-    assert!(
-        runs.len() < 100 || killed_without * 2 > ballooning,
-        "the days are too easy"
-    );
+    assert!(runs.len() < 100 || killed_without * 2 > ballooning, "the days are too easy");
     let headings = ["yes", "balloon, slow", "balloon, fast"];
     let days = runs.into_iter().map(|(Failover { day, answer, .. }, run)| {
         let heading = if answer == FailoverAnswer::Yes {
@@ -326,12 +270,7 @@ fn days_at_the_stated_limit_pass_the_gate() {
         Ok(ratios) => Vec::from_iter(ratios.split(',').map(|ratio| ratio.parse().unwrap())),
         Err(_) => vec![SAFE_OVERCOMMIT; NODES.len()],
     };
-    let nodes = Vec::from_iter(
-        NODES
-            .into_iter()
-            .zip(ratios)
-            .filter(|(_, ratio)| *ratio > 0.0),
-    );
+    let nodes = Vec::from_iter(NODES.into_iter().zip(ratios).filter(|(_, ratio)| *ratio > 0.0));
     let days = for_all_seeds(|seed| {
         let ((name, protection), ratio) = nodes[seed as usize % nodes.len()];
         let day = generate::day_at(seed, ratio, protection);
@@ -340,11 +279,7 @@ fn days_at_the_stated_limit_pass_the_gate() {
     });
     let headings = Vec::from_iter(nodes.iter().map(|((name, _), _)| *name));
     let ratios = Vec::from_iter(nodes.iter().map(|(_, ratio)| ratio));
-    check(
-        &format!("Days at the limits of overcommit {ratios:?}"),
-        &headings,
-        &days,
-    );
+    check(&format!("Days at the limits of overcommit {ratios:?}"), &headings, &days);
 }
 
 /// The reason why no overcommit counts as safe while khugepaged refills huge pages.
@@ -374,10 +309,7 @@ fn refilled_huge_pages() {
 fn density() {
     for (name, protection) in NODES {
         let counts = for_all_seeds(|seed| density::most_vms(seed, protection));
-        println!(
-            "{name}: {counts:?} VMs, and {} without the agent",
-            density::WITHOUT_AGENT
-        );
+        println!("{name}: {counts:?} VMs, and {} without the agent", density::WITHOUT_AGENT);
         assert!(counts.iter().all(|count| *count > density::WITHOUT_AGENT));
     }
 }

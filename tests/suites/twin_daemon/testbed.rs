@@ -85,30 +85,22 @@ pub(crate) fn playable(mut day: Day) -> (Day, BTreeSet<&'static str>) {
             What::Revert { .. } => "Revert",
             What::Stop { .. } => "the stop of a VM",
             What::Snapshot { .. } | What::Rollback { .. } => "snapshots",
-            What::Trouble {
-                trouble: Trouble::Overload,
-                ..
-            } => "overloaded CPUs",
-            What::Trouble {
-                trouble: Trouble::Backup { vm },
-                ..
-            } if guest(vm).begins == Begins::Stopped => "the backup of a stopped VM",
+            What::Trouble { trouble: Trouble::Overload, .. } => "overloaded CPUs",
+            What::Trouble { trouble: Trouble::Backup { vm }, .. }
+                if guest(vm).begins == Begins::Stopped =>
+            {
+                "the backup of a stopped VM"
+            }
             // The real command takes its size from days of data.
-            What::Command {
-                command: Command::Rightsize(_) | Command::UndoRightsize,
-                ..
-            } => "rightsize",
+            What::Command { command: Command::Rightsize(_) | Command::UndoRightsize, .. } => {
+                "rightsize"
+            }
             _ => return true,
         };
         left_out.insert(name);
         false
     });
-    left_out.extend(
-        guests
-            .iter()
-            .any(Guest::is_container)
-            .then_some("containers"),
-    );
+    left_out.extend(guests.iter().any(Guest::is_container).then_some("containers"));
     day.guests.retain(|guest| !guest.is_container());
     (day, left_out)
 }
@@ -132,9 +124,7 @@ impl<'a> Testbed<'a> {
             (node.cpus, node.memory_mib, node.base_memory_mib) =
                 (64, day.memory as u64, OWN_USE as u64);
             (node.cluster, node.update_ms) = (Some("twin".to_owned()), 200);
-            scenario
-                .others
-                .insert("pve2".to_owned(), OtherSpec::default());
+            scenario.others.insert("pve2".to_owned(), OtherSpec::default());
             for guest in &day.guests {
                 if let Begins::Elsewhere { .. } = guest.begins {
                     let files = scenario.elsewhere.entry("pve2".to_owned()).or_default();
@@ -197,10 +187,7 @@ impl<'a> Testbed<'a> {
                         What::NodeReset
                             | What::Failover { .. }
                             | What::Start { .. }
-                            | What::Command {
-                                command: Command::MakeRoom,
-                                ..
-                            }
+                            | What::Command { command: Command::MakeRoom, .. }
                     );
                     plays_until =
                         plays_until.max(now + if starts { AFTER_START } else { AFTER_EVENT });
@@ -216,19 +203,12 @@ impl<'a> Testbed<'a> {
                 self.play_second();
             }
         }
-        let unrestored = if self.has_agent && self.now == END {
-            self.restore()
-        } else {
-            Vec::new()
-        };
+        let unrestored =
+            if self.has_agent && self.now == END { self.restore() } else { Vec::new() };
         self.watch();
         self.troubles.push(Trouble::AgentDown);
         self.follow_agent();
-        Outcome {
-            harms: self.harms,
-            unrestored,
-            log: self.log,
-        }
+        Outcome { harms: self.harms, unrestored, log: self.log }
     }
 
     fn guest(&self, vm: u32) -> &'a Guest {
@@ -240,8 +220,7 @@ impl<'a> Testbed<'a> {
     }
 
     fn file(&self, node: &str, vm: u32) -> std::path::PathBuf {
-        self.node
-            .path(&format!("etc/pve/nodes/{node}/qemu-server/{vm}.conf"))
+        self.node.path(&format!("etc/pve/nodes/{node}/qemu-server/{vm}.conf"))
     }
 
     fn is_here(&self, vm: u32) -> bool {
@@ -263,14 +242,7 @@ impl<'a> Testbed<'a> {
 
     /// The memory that the rise of a guest has reached, its end, and its speed: at least that of the fastest slow rise.
     fn risen(state: &State) -> (f64, f64, f64) {
-        let Some((
-            Event {
-                what: What::Rise { mib, speed, .. },
-                ..
-            },
-            since,
-        )) = state.rise
-        else {
+        let Some((Event { what: What::Rise { mib, speed, .. }, .. }, since)) = state.rise else {
             return (0.0, 0.0, 1.0);
         };
         let (mib, speed) = (mib as f64, speed.max(SLOW_RISE) as f64);
@@ -278,26 +250,15 @@ impl<'a> Testbed<'a> {
     }
 
     fn is_rising(&self) -> bool {
-        self.guests
-            .values()
-            .map(Self::risen)
-            .any(|(has, all, _)| has < all)
+        self.guests.values().map(Self::risen).any(|(has, all, _)| has < all)
     }
 
     fn set_load(&self, vm: u32) {
         let (guest, state) = (self.guest(vm), &self.guests[&vm]);
         let ((has, all, speed), base) = (Self::risen(state), guest.base as f64);
-        let ramp = Ramp {
-            from: base + has,
-            to: base + all,
-            over_s: (all - has) / speed,
-            after_s: 0.0,
-        };
-        let cores = if state.is_busy {
-            f64::from(guest.cores * 2)
-        } else {
-            0.3
-        };
+        let ramp =
+            Ramp { from: base + has, to: base + all, over_s: (all - has) / speed, after_s: 0.0 };
+        let cores = if state.is_busy { f64::from(guest.cores * 2) } else { 0.3 };
         let load = Load {
             cpu: cores.into(),
             memory_mib: Curve::Ramp(ramp),
@@ -319,15 +280,9 @@ impl<'a> Testbed<'a> {
     fn play_second(&mut self) {
         let began = Instant::now();
         if self.filled.elapsed() >= Duration::from_secs(4) {
-            let seconds = std::mem::replace(&mut self.filled, began)
-                .elapsed()
-                .as_secs_f64();
+            let seconds = std::mem::replace(&mut self.filled, began).elapsed().as_secs_f64();
             let has_jobs = self.jobs > 0;
-            let speed = if has_jobs {
-                CACHES_FILL
-            } else {
-                self.day.cache_speed
-            };
+            let speed = if has_jobs { CACHES_FILL } else { self.day.cache_speed };
             let more = seconds.min(6.0) * speed as f64;
             let truth = self.node.truth().vms;
             for guest in self
@@ -340,11 +295,7 @@ impl<'a> Testbed<'a> {
                 let Some(cache) = truth.get(&guest.id).map(|it| it.cache_mib) else {
                     continue;
                 };
-                let most = if has_jobs {
-                    f64::MAX
-                } else {
-                    cache.max(guest.files as f64)
-                };
+                let most = if has_jobs { f64::MAX } else { cache.max(guest.files as f64) };
                 let files = (cache + more).min(most);
                 if (files - self.guests[&guest.id].files).abs() > more / 2.0 {
                     self.state(guest.id).files = files;
@@ -377,12 +328,7 @@ impl<'a> Testbed<'a> {
             }
             let state = self.state(*vm);
             if is.oom_kills > std::mem::replace(&mut state.kills, is.oom_kills) {
-                let size: f64 = state
-                    .configured
-                    .at_next_start("memory")
-                    .unwrap()
-                    .parse()
-                    .unwrap();
+                let size: f64 = state.configured.at_next_start("memory").unwrap().parse().unwrap();
                 let need = Self::risen(state).0
                     + (guest.base + Guest::kernel(is.memory_mib as i64)) as f64;
                 let what = match state.rise.take() {
@@ -410,12 +356,7 @@ impl<'a> Testbed<'a> {
 
     fn harm(&mut self, vm: u32, what: String, has_known_cause: bool) {
         if !self.harms.iter().any(|it| (it.vm, &it.what) == (vm, &what)) {
-            self.harms.push(Harm {
-                at: self.now,
-                vm,
-                what,
-                has_known_cause,
-            });
+            self.harms.push(Harm { at: self.now, vm, what, has_known_cause });
         }
     }
 
@@ -486,10 +427,7 @@ impl<'a> Testbed<'a> {
                     Some(value) => [format!("--{option}"), value.clone()],
                     None => ["--delete".to_owned(), (*option).to_owned()],
                 });
-                if self
-                    .node
-                    .qm(["set".to_owned(), vm.to_string()].into_iter().chain(words))
-                    .code
+                if self.node.qm(["set".to_owned(), vm.to_string()].into_iter().chain(words)).code
                     == Some(0)
                 {
                     for (option, value) in settings {
@@ -536,9 +474,9 @@ impl<'a> Testbed<'a> {
                 None => format!("manage {vm}"),
             },
             Command::Release => format!("release {vm}"),
-            Command::Prepare {
-                deflate_on_oom: true,
-            } => format!("prepare {vm} --yes --deflate-on-oom"),
+            Command::Prepare { deflate_on_oom: true } => {
+                format!("prepare {vm} --yes --deflate-on-oom")
+            }
             Command::Prepare { .. } => format!("prepare {vm} --yes"),
             Command::Undo => format!("prepare {vm} --undo"),
             Command::MakeRoom => format!("make-room {vm}"),
@@ -556,27 +494,21 @@ impl<'a> Testbed<'a> {
                 self.node.set_conf(vm, "lock", lasts.then_some("backup"))
             }
             Trouble::NoQuorum => self.node.control(&Control::Quorum { quorate: !lasts }),
-            Trouble::HaFreeze => self.set_ha(if lasts {
-                HaState::Freeze
-            } else {
-                HaState::Started
-            }),
-            Trouble::SlowQm => {
-                self.node
-                    .slow_commands(if lasts { SLOW_QM } else { Duration::ZERO })
+            Trouble::HaFreeze => {
+                self.set_ha(if lasts { HaState::Freeze } else { HaState::Started })
             }
-            Trouble::FailingQm if lasts => self
-                .node
-                .faults("- {command: qm, args: set, do: fail, text: broken, code: 255}\n"),
+            Trouble::SlowQm => {
+                self.node.slow_commands(if lasts { SLOW_QM } else { Duration::ZERO })
+            }
+            Trouble::FailingQm if lasts => {
+                self.node.faults("- {command: qm, args: set, do: fail, text: broken, code: 255}\n")
+            }
             Trouble::FailingQm => self.node.faults("[]\n"),
             Trouble::AgentDown => self.follow_agent(),
             Trouble::Pause if self.has_agent => {
                 let offline = self.daemon.is_none().then_some("--offline");
-                self.node.agent(
-                    [if lasts { "pause" } else { "resume" }]
-                        .into_iter()
-                        .chain(offline),
-                );
+                self.node
+                    .agent([if lasts { "pause" } else { "resume" }].into_iter().chain(offline));
             }
             Trouble::Backup { .. } | Trouble::Pause => {}
             Trouble::Overload => unreachable!("see `playable`"),
@@ -584,12 +516,7 @@ impl<'a> Testbed<'a> {
     }
 
     fn set_ha(&self, state: HaState) {
-        for guest in self
-            .day
-            .guests
-            .iter()
-            .filter(|it| it.has_ha && self.is_here(it.id))
-        {
+        for guest in self.day.guests.iter().filter(|it| it.has_ha && self.is_here(it.id)) {
             self.node.set_ha(guest.id, state);
         }
     }
@@ -613,9 +540,7 @@ impl<'a> Testbed<'a> {
         let mut waiting = BTreeSet::new();
         for command in self.day.last_commands {
             for vm in &here {
-                let run = self
-                    .node
-                    .agent(self.words(*vm, command).unwrap().split(' '));
+                let run = self.node.agent(self.words(*vm, command).unwrap().split(' '));
                 // On an overcommitted node, a release may wait for memory.
                 waiting.extend((!self.day.sizes_fit && run.code == Some(3)).then_some(*vm));
             }
@@ -632,10 +557,8 @@ impl<'a> Testbed<'a> {
                 && ((guest.balloon.is_none() && is.balloon_mib + 1 < size.min(is.memory_mib))
                     || is.vcpus < guest.cores)
             {
-                unrestored.push(format!(
-                    "VM {vm} keeps {} MiB and {} vCPUs",
-                    is.balloon_mib, is.vcpus
-                ));
+                unrestored
+                    .push(format!("VM {vm} keeps {} MiB and {} vCPUs", is.balloon_mib, is.vcpus));
             }
         }
         unrestored

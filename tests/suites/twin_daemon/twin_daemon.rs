@@ -14,14 +14,7 @@ use vm_autoscale_twin::{generate, run, shortest};
 
 /// The failures of `day` on the simulated nodes, with the end of the daemon's log.
 fn failures(day: &Day) -> Vec<String> {
-    let (
-        twin,
-        Outcome {
-            harms,
-            unrestored,
-            log,
-        },
-    ) = thread::scope(|scope| {
+    let (twin, Outcome { harms, unrestored, log }) = thread::scope(|scope| {
         let twin = scope.spawn(|| Testbed::new(day, false).play());
         let with_agent = Testbed::new(day, true).play();
         (twin.join().unwrap(), with_agent)
@@ -29,25 +22,14 @@ fn failures(day: &Day) -> Vec<String> {
     let mut new = Vec::new();
     for harm in harms {
         let is_same = |other: &testbed::Harm| (other.vm, &other.what) == (harm.vm, &harm.what);
-        let is_known = if day.sizes_fit {
-            twin.harms.iter().any(is_same)
-        } else {
-            harm.has_known_cause
-        };
+        let is_known =
+            if day.sizes_fit { twin.harms.iter().any(is_same) } else { harm.has_known_cause };
         let line = format!("{} VM {}: {}", time(harm.at), harm.vm, harm.what);
-        if is_known {
-            println!("seed {}, a known loss: {line}", day.seed)
-        } else {
-            new.push(line)
-        }
+        if is_known { println!("seed {}, a known loss: {line}", day.seed) } else { new.push(line) }
     }
     let mut failures = [new, unrestored].concat();
     let changes = log.lines().filter(|line| line.contains('→')).count();
-    println!(
-        "seed {}: {} events, {changes} changes",
-        day.seed,
-        day.events.len()
-    );
+    println!("seed {}: {} events, {changes} changes", day.seed, day.events.len());
     if !failures.is_empty() {
         failures.push(log);
     }

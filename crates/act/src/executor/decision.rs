@@ -44,15 +44,10 @@ impl Decision<'_> {
         if self.is_outdated.load(Ordering::Relaxed) {
             return Err(OutcomeCause::SettingsChanged);
         }
-        let expires_after = if change.grows() {
-            SCALE_UPS_EXPIRE_AFTER
-        } else {
-            SHRINKS_EXPIRE_AFTER
-        };
+        let expires_after =
+            if change.grows() { SCALE_UPS_EXPIRE_AFTER } else { SHRINKS_EXPIRE_AFTER };
         if self.at.elapsed() > expires_after {
-            Err(OutcomeCause::Expired {
-                seconds: expires_after.as_secs(),
-            })
+            Err(OutcomeCause::Expired { seconds: expires_after.as_secs() })
         } else {
             Ok(())
         }

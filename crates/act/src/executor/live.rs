@@ -64,10 +64,7 @@ impl Executor {
         if is_container
             && is_authorized
             && outcome.moved()
-            && let Err(why) = self
-                .lxc
-                .write_memory(live.vm, live.size, Duration::ZERO)
-                .await
+            && let Err(why) = self.lxc.write_memory(live.vm, live.size, Duration::ZERO).await
         {
             tracing::debug!(
                 "CT {}: its configuration does not have the new memory yet: {why}",
@@ -79,13 +76,7 @@ impl Executor {
         } else {
             ExecutorUpdate::Done
         };
-        let done = ChangeResult {
-            change,
-            outcome,
-            now,
-            at,
-            took,
-        };
+        let done = ChangeResult { change, outcome, now, at, took };
         // Sending fails only while the daemon stops.
         let _ = reports.send(report(Box::new(done)));
     }
@@ -99,10 +90,9 @@ impl Executor {
         let floor = self.setter(live.method.guest()).floors.hold(live.vm);
         // The progress of a scale-up counts from where the balloon was, which can be below its last target.
         let change = &match live.moving_at {
-            Some(size) if size.as_f64() < change.from.value() => Change {
-                from: Amount::Memory(size),
-                ..change.clone()
-            },
+            Some(size) if size.as_f64() < change.from.value() => {
+                Change { from: Amount::Memory(size), ..change.clone() }
+            }
             _ => change.clone(),
         };
         let set = async {
@@ -136,14 +126,9 @@ impl Executor {
                 };
             }
             // A guest that has deflated its balloon since the decision needs that memory.
-            let deflates = config
-                .as_ref()
-                .is_some_and(|config| config.deflate_on_oom == Some(true));
-            let most = if deflates {
-                Mib::from_f64(change.from.value())
-            } else {
-                Mib(u64::MAX)
-            };
+            let deflates =
+                config.as_ref().is_some_and(|config| config.deflate_on_oom == Some(true));
+            let most = if deflates { Mib::from_f64(change.from.value()) } else { Mib(u64::MAX) };
             self.lower(live, most).await?;
             // Until the VM has `shares: 0`, which a lock delays, each round of pvestatd replaces the target. The balloon of a VM with
             // virtio-mem gets its target only after the unplug.
@@ -178,10 +163,7 @@ impl Executor {
         let (read_back, is_moving) = match set.await {
             Ok(settled) => settled,
             Err(why) => {
-                return (
-                    Outcome::Skipped(why),
-                    actuator.read(change.vm, change.method).await,
-                );
+                return (Outcome::Skipped(why), actuator.read(change.vm, change.method).await);
             }
         };
         let (ran, guest) = (CommandResult::Returned, GuestReaction::UsesAll);
@@ -273,10 +255,7 @@ impl Executor {
     pub(super) async fn lower(&self, live: LiveSize, most: Mib) -> Result<(), OutcomeCause> {
         let floor = self.setter.floors.hold(live.vm);
         let mut target = floor.target.lock().await;
-        *target = NewestTarget {
-            raised: Mib::ZERO,
-            lowered: Some(live.size),
-        };
+        *target = NewestTarget { raised: Mib::ZERO, lowered: Some(live.size) };
         floor.enforced.send_replace(Mib::ZERO);
         self.qemu.lower(live.vm, live.size, most).await
     }
@@ -314,26 +293,19 @@ impl Executor {
     pub(super) async fn raise(
         &self,
         actuator: &impl Actuator,
-        LiveSize {
-            vm, method, size, ..
-        }: LiveSize,
+        LiveSize { vm, method, size, .. }: LiveSize,
         config: Option<&VmConfig>,
     ) -> Result<(), OutcomeCause> {
         let floor = self.setter(method.guest()).floors.hold(vm);
         let set = async |size: Mib, config| {
             let mut target = floor.target.lock().await;
-            *target = NewestTarget {
-                raised: size.max(target.raised),
-                lowered: None,
-            };
+            *target = NewestTarget { raised: size.max(target.raised), lowered: None };
             actuator.raise(vm, target.raised, config).await
         };
         set(size, config).await?;
 
         let kill_commands = async {
-            floor
-                .enforced
-                .send_modify(|least| *least = size.max(*least));
+            floor.enforced.send_modify(|least| *least = size.max(*least));
             let _ = timeout(POLL_INTERVAL, floor.enforced.closed()).await;
         };
         if method.guest() == GuestKind::Lxc {
@@ -464,10 +436,7 @@ impl Executor {
             }
         };
         let result = slot.hold_during(record).await;
-        UpdatedFile {
-            new_baseline,
-            result,
-        }
+        UpdatedFile { new_baseline, result }
     }
 }
 

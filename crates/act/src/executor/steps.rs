@@ -44,10 +44,9 @@ impl Executor {
             Step::RestoreVcpus(count) => match self.qemu.lock_vcpus(vm).await?.set(*count).await {
                 CommandResult::NothingSet(why) => return Err(why.into()),
                 CommandResult::Returned => {}
-                _ => result.warnings.push(ReleaseWarning::Pending(
-                    vm,
-                    SizeOption::Vcpus.name().to_owned(),
-                )),
+                _ => result
+                    .warnings
+                    .push(ReleaseWarning::Pending(vm, SizeOption::Vcpus.name().to_owned())),
             },
             Step::RaiseBalloon(size) | Step::LowerBalloon(size) => {
                 let live = LiveSize {
@@ -95,8 +94,7 @@ impl Executor {
             Step::Forget(by) => self.delete_vm_data(kind, vm, by.clone()).await?,
             Step::Configure(settings) => self.configure(vm, &guest.config, settings).await?,
             Step::ApplyPending(settings) => {
-                self.configure(vm, &self.config(vm).await?, settings)
-                    .await?;
+                self.configure(vm, &self.config(vm).await?, settings).await?;
             }
             Step::ResizeContainer(size) => self.resize_container(guest, *size).await?,
             Step::UpdateNotes => {
@@ -105,8 +103,7 @@ impl Executor {
             }
             Step::Record(change) => {
                 let change = change.clone();
-                self.with_shared_data(move |files| change.apply(files, &planned))
-                    .await?;
+                self.with_shared_data(move |files| change.apply(files, &planned)).await?;
             }
             Step::Edit(edit) => {
                 let edit = edit.clone();
@@ -130,8 +127,7 @@ impl Executor {
         settings: &[Setting],
     ) -> Result<(), OutcomeCause> {
         let options = (settings.iter()).map(|set| (set.option.as_str(), set.value.clone()));
-        self.set_configured_options(vm, before, &Vec::from_iter(options))
-            .await
+        self.set_configured_options(vm, before, &Vec::from_iter(options)).await
     }
 
     /// An error says why `command` could not be tried.

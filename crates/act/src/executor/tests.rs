@@ -87,14 +87,8 @@ async fn an_unreadable_pause_stops_a_change_and_is_named() {
     let file = executor.layout.pause_file();
     std::fs::create_dir_all(&file).unwrap();
     let (reports, _reported) = mpsc::unbounded_channel();
-    let why = executor
-        .prepare(&two_vcpus_less(), &reports)
-        .await
-        .unwrap_err();
-    assert!(
-        matches!(&why, OutcomeCause::PauseUnknown(named, _) if *named == file),
-        "{why}"
-    );
+    let why = executor.prepare(&two_vcpus_less(), &reports).await.unwrap_err();
+    assert!(matches!(&why, OutcomeCause::PauseUnknown(named, _) if *named == file), "{why}");
 }
 
 #[test]
@@ -102,15 +96,9 @@ fn a_declined_command_gets_credit_only_if_it_has_written_something() {
     let root = tempfile::tempdir().unwrap();
     let (qemu, change) = (executor(root.path()).qemu, two_vcpus_less());
     let before = VmConfig::parse("vcpus: 4\n");
-    let seen = Reading::known(
-        change.to,
-        Moment::default(),
-        vm_autoscale_model::Source::Qemu,
-    );
-    for (after, word) in [
-        ("vcpus: 4\n", "skipped"),
-        ("vcpus: 4\n[PENDING]\nvcpus: 2\n", "applied"),
-    ] {
+    let seen = Reading::known(change.to, Moment::default(), vm_autoscale_model::Source::Qemu);
+    for (after, word) in [("vcpus: 4\n", "skipped"), ("vcpus: 4\n[PENDING]\nvcpus: 2\n", "applied")]
+    {
         let declined = CommandResult::Declined(OutcomeCause::NoQuorum);
         let ran = qemu.confirm(&change, declined, &before, &VmConfig::parse(after));
         let outcome = judge(&change, &ran, &seen, &GuestReaction::UsesAll, false);

@@ -16,11 +16,7 @@ fn vcpus(from: u32, to: u32) -> Change {
 }
 
 fn read_back(cores: u32) -> Reading<Amount> {
-    Reading::known(
-        Amount::Cpu(Cores::whole(cores)),
-        Moment::from_millis(0),
-        Source::Qemu,
-    )
+    Reading::known(Amount::Cpu(Cores::whole(cores)), Moment::from_millis(0), Source::Qemu)
 }
 
 #[test]
@@ -41,13 +37,7 @@ fn the_outcome_follows_the_observed_value_and_not_the_result_of_the_command() {
     let hung = CommandResult::Interrupted("qm did not end within 120 s".to_owned().into());
     let blind = Reading::unknown("QEMU is busy");
     let cases = [
-        (
-            vcpus(1, 4),
-            &CommandResult::Returned,
-            read_back(4),
-            false,
-            "applied",
-        ),
+        (vcpus(1, 4), &CommandResult::Returned, read_back(4), false, "applied"),
         (vcpus(1, 4), &failed, read_back(4), false, "applied"),
         (vcpus(1, 4), &hung, read_back(4), false, "applied"),
         (
@@ -78,13 +68,7 @@ fn the_outcome_follows_the_observed_value_and_not_the_result_of_the_command() {
             true,
             "pending: the value waits for the next power cycle (error hotplugging cpu3)",
         ),
-        (
-            vcpus(1, 4),
-            &failed,
-            read_back(1),
-            false,
-            "refused: error hotplugging cpu3",
-        ),
+        (vcpus(1, 4), &failed, read_back(1), false, "refused: error hotplugging cpu3"),
         (
             vcpus(1, 4),
             &CommandResult::Returned,
@@ -135,22 +119,14 @@ fn a_dimm_that_only_qemu_has_lost_makes_the_change_partial() {
     let [from, to] = [Mib(4096), Mib(3584)].map(Amount::Memory);
     let failed = CommandResult::Failed("error unplug memory module".to_owned().into());
     let outcome_at = |plugged, method, ran, configured| {
-        let change = Change {
-            method,
-            from,
-            to,
-            ..vcpus(1, 1)
-        };
+        let change = Change { method, from, to, ..vcpus(1, 1) };
         let plugged = Reading::known(plugged, Moment::from_millis(0), Source::Qemu);
         unrecorded_dimms(&change, ran, &plugged, Mib(configured))
     };
     assert_eq!(outcome_at(from, Method::Dimm, &failed, 8192), None);
     let outcome = |method, ran, configured| outcome_at(to, method, ran, configured);
     let text = outcome(Method::Dimm, &failed, 4096).unwrap().to_string();
-    assert!(
-        text.starts_with("partial: the configuration has 4 GiB, QEMU has 3.5 GiB"),
-        "{text}"
-    );
+    assert!(text.starts_with("partial: the configuration has 4 GiB, QEMU has 3.5 GiB"), "{text}");
     assert_eq!(outcome(Method::Dimm, &failed, 3584), None);
     assert_eq!(outcome(Method::Balloon, &failed, 4096), None);
     // After a successful command, another `memory` is an edit by an admin.
@@ -164,13 +140,7 @@ fn after_failure(cause: Cause) -> Outcome {
         cause,
         elapsed: std::time::Duration::from_secs(10),
     })));
-    judge(
-        &vcpus(1, 4),
-        &ran,
-        &read_back(1),
-        &GuestReaction::UsesAll,
-        false,
-    )
+    judge(&vcpus(1, 4), &ran, &read_back(1), &GuestReaction::UsesAll, false)
 }
 
 #[test]
@@ -191,20 +161,10 @@ fn a_command_without_an_exit_code_can_still_take_effect() {
 #[test]
 fn a_change_is_partial_if_the_guest_uses_a_part_and_unknown_if_the_guest_reports_nothing() {
     let judged = |guest| {
-        judge(
-            &vcpus(1, 4),
-            &CommandResult::Returned,
-            &read_back(4),
-            &guest,
-            false,
-        )
-        .to_string()
+        judge(&vcpus(1, 4), &CommandResult::Returned, &read_back(4), &guest, false).to_string()
     };
     assert_eq!(
-        judged(GuestReaction::UsesPart(OutcomeCause::VcpusOffline {
-            plugged: 4,
-            running: 1
-        })),
+        judged(GuestReaction::UsesPart(OutcomeCause::VcpusOffline { plugged: 4, running: 1 })),
         "partial: QEMU has 4 vCPUs, the guest uses 1"
     );
     assert!(
@@ -220,12 +180,7 @@ fn a_change_is_refused_if_the_method_is_beyond_its_target_or_has_other_dimms() {
         assert_eq!(checked.is_ok(), may_start, "{from} → {to} at {position}");
     }
     let gib = |size| Amount::Memory(Mib::gib(size));
-    let plug = Change {
-        method: Method::Dimm,
-        from: gib(2),
-        to: gib(4),
-        ..vcpus(1, 1)
-    };
+    let plug = Change { method: Method::Dimm, from: gib(2), to: gib(4), ..vcpus(1, 1) };
     let at = |size| Reading::known(gib(size), Moment::default(), Source::Qemu);
     assert!(check_direction(&plug, &at(2)).is_ok());
     assert!(check_direction(&plug, &at(3)).is_err());
@@ -233,10 +188,7 @@ fn a_change_is_refused_if_the_method_is_beyond_its_target_or_has_other_dimms() {
 
 #[test]
 fn cores_of_a_container_that_do_not_move_name_pvestatd() {
-    let change = Change {
-        method: Method::Cores,
-        ..vcpus(1, 4)
-    };
+    let change = Change { method: Method::Cores, ..vcpus(1, 4) };
     let (ran, guest) = (&CommandResult::Returned, &GuestReaction::UsesAll);
     let outcome = judge(&change, ran, &read_back(1), guest, false).to_string();
     assert!(outcome.contains("systemctl status pvestatd"), "{outcome}");

@@ -20,11 +20,7 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn new(layout: &Layout, vm: VmId) -> Self {
-        Self {
-            vm,
-            path: layout.container_group(vm),
-            files: ContainerCgroup::new(layout, vm),
-        }
+        Self { vm, path: layout.container_group(vm), files: ContainerCgroup::new(layout, vm) }
     }
 
     /// Runs `read` with a time limit.
@@ -33,9 +29,7 @@ impl Group {
         read: fn(&ContainerCgroup) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let files = self.files.clone();
-        let answer = pools::CGROUP_READS
-            .run_for(self.vm, move || read(&files))
-            .await;
+        let answer = pools::CGROUP_READS.run_for(self.vm, move || read(&files)).await;
         answer.map_err(|why| ReadError::Io {
             path: self.path.clone(),
             error: io::Error::other(why),
@@ -61,10 +55,7 @@ impl Group {
             }
             Err(io::Error::other(NoAnswer::Late(limit)))
         };
-        pools::CGROUP_LOWERS
-            .run_for(vm, work)
-            .await
-            .map_err(io::Error::other)?
+        pools::CGROUP_LOWERS.run_for(vm, work).await.map_err(io::Error::other)?
     }
 
     /// Runs `write`, which raises or restores a limit, with a time limit.
@@ -73,9 +64,7 @@ impl Group {
         write: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let files = self.files.clone();
-        let answer = pools::CGROUP_RAISES
-            .run_for(self.vm, move || write(&files))
-            .await;
+        let answer = pools::CGROUP_RAISES.run_for(self.vm, move || write(&files)).await;
         answer.map_err(io::Error::other)?
     }
 
@@ -93,9 +82,7 @@ impl Group {
 
     /// Whether the container is known to have a soft limit.
     pub(super) async fn has_soft_limit(&self) -> bool {
-        self.read(ContainerCgroup::has_soft_limit)
-            .await
-            .unwrap_or(false)
+        self.read(ContainerCgroup::has_soft_limit).await.unwrap_or(false)
     }
 
     /// Sets the size `limit` and the `hard` limit, unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.

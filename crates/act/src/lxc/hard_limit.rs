@@ -60,10 +60,7 @@ impl Lxc {
             return pct.await;
         }
         let is_outgrown = || async {
-            group
-                .memory()
-                .await
-                .is_ok_and(|now| check_free_memory(&now, size).is_err())
+            group.memory().await.is_ok_and(|now| check_free_memory(&now, size).is_err())
         };
         if is_outgrown().await {
             return CommandResult::Declined(OutcomeCause::Overtaken);
@@ -74,9 +71,7 @@ impl Lxc {
             raise_hard_limit(&group, size, hard).await;
             while !raise_hard_limit(&group, size, hard).await {
                 if is_outgrown().await {
-                    floor
-                        .enforced
-                        .send_modify(|least| *least = (size + Mib(1)).max(*least));
+                    floor.enforced.send_modify(|least| *least = (size + Mib(1)).max(*least));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -114,10 +109,7 @@ impl Executor {
         drop(open);
 
         // A change of the size sets the hard limit itself.
-        let resized = plan
-            .changes
-            .iter()
-            .filter(|change| change.method == Method::Limit);
+        let resized = plan.changes.iter().filter(|change| change.method == Method::Limit);
         for vm in &due - &resized.map(|change| change.vm).collect() {
             let executor = self.clone();
             tokio::spawn(async move { executor.keep_hard_limit(vm, Duration::ZERO).await });
@@ -145,10 +137,7 @@ impl Executor {
     async fn keep_hard_limit(&self, vm: VmId, wait: Duration) -> Option<()> {
         let (group, gaps) = (self.lxc.group(vm), &self.lxc.gaps);
         let has_soft_limit = group.read(ContainerCgroup::has_soft_limit).await;
-        if has_soft_limit
-            .or_else(|e| if e.is_missing() { Ok(false) } else { Err(e) })
-            .ok()?
-        {
+        if has_soft_limit.or_else(|e| if e.is_missing() { Ok(false) } else { Err(e) }).ok()? {
             self.set_hard_limit(vm, wait).await?;
         }
         if gaps.maximum(vm).is_none() {
@@ -159,9 +148,7 @@ impl Executor {
 
     async fn set_hard_limit(&self, vm: VmId, wait: Duration) -> Option<()> {
         // The limits can be an admin's new size. The file has it when their `pct` releases the lock.
-        let _lock = lock_guest(&self.layout, GuestKind::Lxc, vm, wait)
-            .await
-            .ok()?;
+        let _lock = lock_guest(&self.layout, GuestKind::Lxc, vm, wait).await.ok()?;
         let config = self.lxc.pct.config(vm).await.ok()?;
         if config.container?.has_raw_memory_limit() {
             return Some(());
@@ -196,10 +183,7 @@ impl Executor {
 
 /// The limits of `vm`, if it is a container with a soft limit whose memory the agent can change.
 fn limits_of(vm: &VmView) -> Option<ContainerLimits> {
-    vm.can
-        .container
-        .get(&Method::Limit)
-        .filter(|can| can.obstacle().is_none())?;
+    vm.can.container.get(&Method::Limit).filter(|can| can.obstacle().is_none())?;
     Some(ContainerLimits {
         size: vm.memory.total.get()?,
         hard: vm.container.as_ref()?.hard_limit?,
@@ -211,8 +195,5 @@ fn limits_of(vm: &VmView) -> Option<ContainerLimits> {
 /// Sets the hard limit to `to` if it is `from`. Returns whether it did.
 async fn raise_hard_limit(group: &Group, from: Mib, to: Mib) -> bool {
     group.hard_limit().await == Some(from)
-        && group
-            .raise(move |files| files.set_hard_limit(to))
-            .await
-            .is_ok()
+        && group.raise(move |files| files.set_hard_limit(to)).await.is_ok()
 }

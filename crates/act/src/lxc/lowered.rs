@@ -40,10 +40,7 @@ fn had_soft_limit(note: &[u8]) -> Result<bool, UnknownFormat> {
 impl Lxc {
     /// Restores the soft limits of containers whose shrink was interrupted because the agent was killed.
     pub(crate) fn recover(&self) {
-        let directories = self
-            .layout
-            .with_spare(self.layout.lowered_dir())
-            .map(fs::read_dir);
+        let directories = self.layout.with_spare(self.layout.lowered_dir()).map(fs::read_dir);
         for entry in directories.into_iter().flatten().flatten().flatten() {
             let name = entry.file_name();
             let Some(vm) = name.to_str().and_then(|name| name.parse().ok()) else {
@@ -70,24 +67,14 @@ impl Lxc {
     /// Stores on disk that the soft limit of `vm` is about to be lowered, whether it had one, and the `size` that the container gets after a kill.
     pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool, size: Mib) -> io::Result<()> {
         check_format(&self.lowered(vm), Format::Lowered).map_err(io::Error::other)?;
-        let note = Note {
-            had_soft_limit,
-            size: Some(size),
-        }
-        .encode()?;
+        let note = Note { had_soft_limit, size: Some(size) }.encode()?;
         // A power failure also ends the container and its limits, so the note need not reach the disk.
-        let how = WriteOptions {
-            mode: Some(0o640),
-            to_disk: false,
-            replace: true,
-        };
+        let how = WriteOptions { mode: Some(0o640), to_disk: false, replace: true };
         let write = |path: &Path| {
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             write_atomic(path, note.as_bytes(), how)
         };
-        self.layout
-            .write_or_spare(self.lowered(vm), write)
-            .map(drop)
+        self.layout.write_or_spare(self.lowered(vm), write).map(drop)
     }
 
     pub(super) fn forget_lowered(&self, vm: VmId) {
@@ -130,12 +117,7 @@ mod tests {
         assert_eq!(had_soft_limit(b""), Ok(true));
         assert_eq!(had_soft_limit(b"max"), Ok(false));
         for had in [true, false] {
-            let note = Note {
-                had_soft_limit: had,
-                size: None,
-            }
-            .encode()
-            .unwrap();
+            let note = Note { had_soft_limit: had, size: None }.encode().unwrap();
             assert_eq!(had_soft_limit(note.as_bytes()), Ok(had));
         }
         assert!(had_soft_limit(br#"{"format":2}"#).is_err());

@@ -2,12 +2,7 @@ use super::*;
 
 #[test]
 fn a_cpu_limit_is_written_in_hundredths_and_never_less_than_asked_for() {
-    let cases = [
-        (2_300, "2.3"),
-        (1_001, "1.01"),
-        (100, "0.1"),
-        (16_000, "16"),
-    ];
+    let cases = [(2_300, "2.3"), (1_001, "1.01"), (100, "0.1"), (16_000, "16")];
     for (milli, written) in cases {
         assert_eq!(cpulimit(Cores::milli(milli)), written);
     }
@@ -27,9 +22,7 @@ fn only_out_of_memory_events_long_stalls_and_many_refaults_count_as_harm() {
     // The cache of a file that is read once replaces the cache of another file.
     assert!(!after(|m| (m.high, m.refaults) = (50, 100)));
     // A process waits at a limit of its own, while the container has free memory.
-    assert!(!after(
-        |m| (m.stalled, m.limit) = (Duration::from_secs(1), 1 << 30)
-    ));
+    assert!(!after(|m| (m.stalled, m.limit) = (Duration::from_secs(1), 1 << 30)));
 }
 
 #[test]

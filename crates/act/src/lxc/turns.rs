@@ -57,10 +57,7 @@ mod tests {
         let [one, other] = [200, 201].map(|id| VmId::try_from(id).unwrap());
         let turn = turns.wait(one).await.unwrap();
         assert!(turns.wait(other).await.is_ok());
-        assert_eq!(
-            turns.wait(one).await.unwrap_err(),
-            OutcomeCause::EarlierCommandRuns
-        );
+        assert_eq!(turns.wait(one).await.unwrap_err(), OutcomeCause::EarlierCommandRuns);
         assert!(turns.take_if_free(one).is_err());
         drop(turn);
         assert!(turns.take_if_free(one).is_ok());

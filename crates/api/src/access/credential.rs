@@ -40,10 +40,7 @@ impl Credential {
                 .find_map(|pair| value_of(name, pair))
         };
         let scheme = |name| lines(AUTHORIZATION).find_map(|line| value_of(name, line));
-        let ticket = COOKIES
-            .into_iter()
-            .find_map(cookie)
-            .or_else(|| scheme(COOKIES[0]));
+        let ticket = COOKIES.into_iter().find_map(cookie).or_else(|| scheme(COOKIES[0]));
         let found = match (ticket, scheme("PVEAPIToken")) {
             (Some(ticket), _) => Self::Ticket(ticket),
             (None, Some(token)) => Self::Token(token),

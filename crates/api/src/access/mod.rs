@@ -51,53 +51,29 @@ pub struct Right {
 
 impl Right {
     pub fn on_vm(vm: VmId, privileges: &'static [&'static str]) -> Self {
-        Self {
-            path: format!("/vms/{vm}"),
-            privileges,
-            vm: Some(vm),
-            only_root: false,
-        }
+        Self { path: format!("/vms/{vm}"), privileges, vm: Some(vm), only_root: false }
     }
 
     /// A permission on `/vms`, which each guest inherits unless it has its own.
     pub fn on_all_vms(privileges: &'static [&'static str]) -> Self {
-        Self {
-            path: "/vms".to_owned(),
-            ..Self::on_cluster(privileges)
-        }
+        Self { path: "/vms".to_owned(), ..Self::on_cluster(privileges) }
     }
 
     pub fn on_pool(pool: &str, privileges: &'static [&'static str]) -> Self {
-        Self {
-            path: format!("/pool/{pool}"),
-            ..Self::on_cluster(privileges)
-        }
+        Self { path: format!("/pool/{pool}"), ..Self::on_cluster(privileges) }
     }
 
     pub fn on_node(node: &NodeName, privileges: &'static [&'static str]) -> Self {
-        Self {
-            path: format!("/nodes/{node}"),
-            privileges,
-            vm: None,
-            only_root: false,
-        }
+        Self { path: format!("/nodes/{node}"), privileges, vm: None, only_root: false }
     }
 
     pub fn on_cluster(privileges: &'static [&'static str]) -> Self {
-        Self {
-            path: "/".to_owned(),
-            privileges,
-            vm: None,
-            only_root: false,
-        }
+        Self { path: "/".to_owned(), privileges, vm: None, only_root: false }
     }
 
     /// A permission that Proxmox VE reserves for root@pam, because it allows running programs as root.
     pub fn root_only() -> Self {
-        Self {
-            only_root: true,
-            ..Self::on_cluster(&["Sys.Modify"])
-        }
+        Self { only_root: true, ..Self::on_cluster(&["Sys.Modify"]) }
     }
 }
 
@@ -111,10 +87,7 @@ pub enum AccessError {
     #[error("log in to Proxmox VE first")]
     Login,
     #[error("needs {} on {path}", privileges.join(" and "))]
-    Missing {
-        privileges: Vec<&'static str>,
-        path: String,
-    },
+    Missing { privileges: Vec<&'static str>, path: String },
     #[error("only root@pam may do this")]
     OnlyRoot,
     /// The caller has no permission to see the VM. The response is the same as for a VM that does not exist.
@@ -194,19 +167,13 @@ impl Access {
             })
             .await?;
         // A listed privilege is granted. Its value says only whether the paths below inherit it.
-        let missing = right
-            .privileges
-            .iter()
-            .filter(|privilege| !has.contains(**privilege));
+        let missing = right.privileges.iter().filter(|privilege| !has.contains(**privilege));
         let missing: Vec<&str> = missing.copied().collect();
         match right.vm {
             _ if right.only_root && credential.user() != "root@pam" => Err(AccessError::OnlyRoot),
             _ if missing.is_empty() => Ok(()),
             Some(vm) if !has.contains("VM.Audit") => Err(AccessError::Unseen(vm)),
-            _ => Err(AccessError::Missing {
-                privileges: missing,
-                path: right.path.clone(),
-            }),
+            _ => Err(AccessError::Missing { privileges: missing, path: right.path.clone() }),
         }
     }
 
@@ -223,9 +190,7 @@ impl Access {
         let ticket = match self.pve.log_in(&credential.user(), &ticket, from).await {
             Ok((200, body)) => match serde_json::from_slice::<Data<Login>>(&body) {
                 Ok(Data { data }) => Ok(data.ticket),
-                Err(_) => Err(AccessError::Silent(
-                    "the answer cannot be understood".to_owned(),
-                )),
+                Err(_) => Err(AccessError::Silent("the answer cannot be understood".to_owned())),
             },
             Ok((status, _)) => Err(self.refused(status, from)),
             Err(denied) => Err(denied),
@@ -249,9 +214,7 @@ impl Access {
         from: &str,
     ) -> Result<BTreeSet<VmId>, AccessError> {
         let query = "cluster/resources?type=vm".to_owned();
-        let seen = self
-            .cached_or_fetched(credential, from, query, false, vms)
-            .await?;
+        let seen = self.cached_or_fetched(credential, from, query, false, vms).await?;
         Ok(seen.iter().filter_map(|id| id.parse().ok()).collect())
     }
 
@@ -266,9 +229,8 @@ impl Access {
         // The cache holds a hash, never the credential. `skip_cache` bypasses cached privileges, but not a cached
         // rejection of the login.
         let question = (Sha256::digest(credential.header().1).into(), query);
-        if let Some(answer) = self
-            .cached_answer(&question)
-            .filter(|answer| !skip_cache || answer.is_err())
+        if let Some(answer) =
+            self.cached_answer(&question).filter(|answer| !skip_cache || answer.is_err())
         {
             return answer;
         }
@@ -319,15 +281,8 @@ fn vms(body: &[u8]) -> Option<BTreeSet<String>> {
     struct Resource {
         vmid: u32,
     }
-    let resources = serde_json::from_slice::<Data<Vec<Resource>>>(body)
-        .ok()?
-        .data;
-    Some(
-        resources
-            .into_iter()
-            .map(|resource| resource.vmid.to_string())
-            .collect(),
-    )
+    let resources = serde_json::from_slice::<Data<Vec<Resource>>>(body).ok()?.data;
+    Some(resources.into_iter().map(|resource| resource.vmid.to_string()).collect())
 }
 
 #[cfg(test)]

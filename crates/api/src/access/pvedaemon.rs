@@ -35,10 +35,7 @@ pub struct PveDaemon {
 impl PveDaemon {
     /// A client for the pvedaemon of this node, or for the one on `socket`.
     pub fn new(socket: Option<PathBuf>) -> Self {
-        Self {
-            socket,
-            slots: Semaphore::new(AT_A_TIME),
-        }
+        Self { socket, slots: Semaphore::new(AT_A_TIME) }
     }
 
     /// Requests `/api2/json/QUERY` with `credential` and returns the status and the body. Proxmox VE logs `from` as the

@@ -32,10 +32,7 @@ struct Sender {
 
 impl Default for Sender {
     fn default() -> Self {
-        Self {
-            turns: Arc::new(Semaphore::new(AT_A_TIME)),
-            rejected: Vec::new(),
-        }
+        Self { turns: Arc::new(Semaphore::new(AT_A_TIME)), rejected: Vec::new() }
     }
 }
 

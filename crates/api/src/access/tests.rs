@@ -8,10 +8,7 @@ use super::*;
 
 fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
     let line = |(name, value): &(&'static str, &str)| {
-        (
-            HeaderName::from_static(name),
-            HeaderValue::from_bytes(value.as_bytes()).unwrap(),
-        )
+        (HeaderName::from_static(name), HeaderValue::from_bytes(value.as_bytes()).unwrap())
     };
     lines.iter().map(line).collect()
 }
@@ -24,14 +21,8 @@ fn read(lines: &[(&'static str, &str)]) -> Result<Option<Credential>, AccessErro
 fn a_ticket_or_a_token_in_either_form_is_a_credential_and_shows_nowhere() {
     let credential = Credential::Token("alice@pve!ci=1111".to_owned());
     let token = Ok(Some(credential.clone()));
-    assert_eq!(
-        read(&[("authorization", "PVEAPIToken=alice@pve!ci=1111")]),
-        token
-    );
-    assert_eq!(
-        read(&[("authorization", "PVEAPIToken alice@pve!ci=1111")]),
-        token
-    );
+    assert_eq!(read(&[("authorization", "PVEAPIToken=alice@pve!ci=1111")]), token);
+    assert_eq!(read(&[("authorization", "PVEAPIToken alice@pve!ci=1111")]), token);
     let cookies = "PVELangCookie=en; PVEAuthCookie=PVE:alice@pve:6B0E1F5E::c2ln";
     let ticket = read(&[("cookie", cookies)]).unwrap().unwrap();
     assert_eq!(ticket.user(), "alice@pve");
@@ -39,10 +30,7 @@ fn a_ticket_or_a_token_in_either_form_is_a_credential_and_shows_nowhere() {
     let encoded = "PVEAuthCookie=PVE%3Aalice@pve%3A6B0E1F5E%3A%3Ac2ln%3D";
     let encoded = read(&[("cookie", encoded)]).unwrap().unwrap();
     assert_eq!(encoded.user(), "alice@pve");
-    assert_eq!(
-        encoded.ticket().as_deref(),
-        Some("PVE:alice@pve:6B0E1F5E::c2ln=")
-    );
+    assert_eq!(encoded.ticket().as_deref(), Some("PVE:alice@pve:6B0E1F5E::c2ln="));
     assert_eq!(credential.user(), "alice@pve!ci");
     assert_eq!(format!("{ticket:?}"), "<redacted>");
     assert_eq!(read(&[("cookie", "theme=dark")]), Ok(None));
@@ -84,9 +72,7 @@ async fn wrong_logins_of_one_network_at_the_same_time_are_counted_as_one_after_a
         });
     }
     let tries = tries.join_all().await;
-    let refused = tries
-        .iter()
-        .filter(|one| **one == Err(AccessError::TooMany));
+    let refused = tries.iter().filter(|one| **one == Err(AccessError::TooMany));
     let (refused, asked) = (refused.count(), asked.load(Ordering::Relaxed));
     // Ten requests may fail. Three more may have been sent at the same time as the tenth.
     assert!((10..=13).contains(&asked), "{asked} were asked");
@@ -102,10 +88,7 @@ fn the_credential_is_the_one_that_proxmox_ve_would_take() {
     let cookie = ("cookie", "PVEAuthCookie=first");
     let basic = ("authorization", "Basic cm9vdDpyb290");
     let cases: [&[_]; 7] = [
-        &[(
-            "cookie",
-            "town=Malmö; flag; xPVEAuthCookie=x; PVEAuthCookie=first",
-        )],
+        &[("cookie", "town=Malmö; flag; xPVEAuthCookie=x; PVEAuthCookie=first")],
         &[("cookie", "theme=dark"), cookie],
         &[("cookie", "PVEAuthCookie=first; PVEAuthCookie=second")],
         &[("cookie", "__Host-PVEAuthCookie=b; PVEAuthCookie=first")],
@@ -114,11 +97,7 @@ fn the_credential_is_the_one_that_proxmox_ve_would_take() {
         &[("cookie", "PVEAuthCookie="), ("authorization", cookie.1)],
     ];
     for case in cases {
-        assert_eq!(
-            read(case),
-            Ok(Some(Credential::Ticket("first".into()))),
-            "{case:?}"
-        );
+        assert_eq!(read(case), Ok(Some(Credential::Ticket("first".into()))), "{case:?}");
     }
     assert_eq!(read(&[basic]), Ok(None));
 }
@@ -133,10 +112,7 @@ fn long_or_odd_credentials_are_refused() {
         &[("cookie", "PVEAuthCookie=PVE:a b")],
     ];
     for case in cases {
-        assert!(
-            matches!(read(case), Err(AccessError::Malformed(_))),
-            "{case:?}"
-        );
+        assert!(matches!(read(case), Err(AccessError::Malformed(_))), "{case:?}");
     }
 }
 
@@ -156,17 +132,8 @@ fn a_page_on_another_port_cannot_use_the_cookie_to_change_something() {
     ]));
     // Measured in browsers: another port is the same site.
     let other_port = ("origin", "https://pve1:9999");
-    assert!(!is_own(&[
-        host,
-        json,
-        other_port,
-        ("sec-fetch-site", "same-site")
-    ]));
-    assert!(!is_own(&[
-        host,
-        ("content-type", "text/plain"),
-        ("origin", "https://pve1:9808")
-    ]));
+    assert!(!is_own(&[host, json, other_port, ("sec-fetch-site", "same-site")]));
+    assert!(!is_own(&[host, ("content-type", "text/plain"), ("origin", "https://pve1:9808")]));
     assert!(!is_own(&[host, json]));
     assert!(Credential::Token(String::new()).is_own_request(&headers(&[host])));
 }
@@ -184,17 +151,11 @@ fn a_privilege_is_granted_by_its_presence_and_not_by_its_value() {
     let granted = |name: &str, path: &str| privileges(recorded(name).as_bytes(), path).unwrap();
     // Privileges through a pool have the value 0.
     assert!(granted("permissions-bob-vm101", "/vms/101").contains("VM.Config.CPU"));
-    assert!(
-        granted("permissions-alice-vm103", "/vms/103").is_empty(),
-        "NoAccess"
-    );
+    assert!(granted("permissions-alice-vm103", "/vms/103").is_empty(), "NoAccess");
     assert!(!granted("permissions-alice-vm102", "/vms/102").contains("VM.Config.CPU"));
     let seen = vms(recorded("resources-alice").as_bytes()).unwrap();
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), ["101", "102", "104"]);
     // An answer about another path is not an answer.
-    assert_eq!(
-        privileges(recorded("permissions-bob-vm101").as_bytes(), "/vms/102"),
-        None
-    );
+    assert_eq!(privileges(recorded("permissions-bob-vm101").as_bytes(), "/vms/102"), None);
     assert_eq!(privileges(b"<html>", "/vms/101"), None);
 }

@@ -35,10 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
             .responds(Output::Document(&["application/json"]), description),
         Route::get("metrics", Needs::AUDIT_NODE)
             .summary("Metrics for Prometheus, also at /metrics")
-            .responds(
-                Output::Document(&["text/plain", "application/openmetrics-text"]),
-                scrape,
-            ),
+            .responds(Output::Document(&["text/plain", "application/openmetrics-text"]), scrape),
     ]
 }
 

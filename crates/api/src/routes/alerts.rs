@@ -104,10 +104,7 @@ async fn follow_alerts(call: Call) -> ApiResult {
             // This checks the login, which is the purpose of a test.
             call.audits_node().await?;
             has_ignored = true;
-            all.push(AlertResult {
-                fingerprint,
-                problem: Some(why.to_owned()),
-            });
+            all.push(AlertResult { fingerprint, problem: Some(why.to_owned()) });
             continue;
         }
         let followed = async {
@@ -125,10 +122,7 @@ async fn follow_alerts(call: Call) -> ApiResult {
                 Status::Resolved => DaemonChecks::Authors,
             };
             let rights = call.caller.rights_for(access, checks).await?;
-            let answer = call
-                .shared
-                .submit_command(command, actor, rights, None)
-                .await;
+            let answer = call.shared.submit_command(command, actor, rights, None).await;
             answer.map(|_| ())
         };
         let problem = followed.await.err();
@@ -160,11 +154,7 @@ async fn follow_alerts(call: Call) -> ApiResult {
     if let Some(problem) = retry {
         return Err(problem);
     }
-    if has_ignored && first.is_none() {
-        data(&all)
-    } else {
-        answer_to_sender(&all, first)
-    }
+    if has_ignored && first.is_none() { data(&all) } else { answer_to_sender(&all, first) }
 }
 
 /// The command for `alert`, and the name under which it is recorded. The end of an alert need not name a resource, so
@@ -305,10 +295,7 @@ impl Alert {
                 fields.insert(field.to_owned(), value);
             }
         }
-        if fields
-            .keys()
-            .all(|field| field == "for" || field == "reason")
-        {
+        if fields.keys().all(|field| field == "for" || field == "reason") {
             let why = format!("the alert needs the annotation {PREFIX}cpu or {PREFIX}memory");
             return Err(ApiProblem::field("cpu", why));
         }
@@ -326,9 +313,7 @@ impl Alert {
         let id = self.label("vmid").or(self.label("id"));
         let missing = || ApiProblem::field("vmid", "the alert has no label vmid or id".to_owned());
         let id = id.and_then(|id| id.rsplit('/').next());
-        id.ok_or_else(missing)?
-            .parse()
-            .map_err(|e| ApiProblem::field("vmid", format!("{e}")))
+        id.ok_or_else(missing)?.parse().map_err(|e| ApiProblem::field("vmid", format!("{e}")))
     }
 }
 
@@ -435,17 +420,9 @@ mod tests {
     fn annotations_have_units_or_are_numbers_as_templates_print_them() {
         for (field, texts, value) in [
             ("cpu", &["2.5", "2.5e+00"][..], json!(2.5)),
-            (
-                "memory",
-                &["3GiB", "3 GiB", "3072MiB", "3072", "3071.2", "3.072e+03"],
-                json!(3072),
-            ),
+            ("memory", &["3GiB", "3 GiB", "3072MiB", "3072", "3071.2", "3.072e+03"], json!(3072)),
             ("memory", &["2.345GiB", "2459000KiB"], json!(2402)),
-            (
-                "for",
-                &["2h", "120m", "2h 0m 0s", "7200", "7199.5"],
-                json!(7200),
-            ),
+            ("for", &["2h", "120m", "2h 0m 0s", "7200", "7199.5"], json!(7200)),
         ] {
             for text in texts {
                 assert_eq!(field_value(field, text).as_ref(), Ok(&value), "{text}");
@@ -464,11 +441,7 @@ mod tests {
             assert!(why.contains(advice), "{text}: {why}");
         }
         let block = json!({"vm_autoscale_memory": " 3GiB\n"});
-        assert!(
-            alert("firing", json!({"vmid": "101"}), block)
-                .command()
-                .is_ok()
-        );
+        assert!(alert("firing", json!({"vmid": "101"}), block).command().is_ok());
     }
 
     #[test]

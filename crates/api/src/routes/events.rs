@@ -67,11 +67,7 @@ async fn of_node(call: Call, query: EventQuery) -> ApiResult {
     let mut search = query.search(None);
     let mut found = loop {
         let found = latest(&call, search.clone()).await?;
-        let vms = found
-            .iter()
-            .flat_map(|event| &event.vm)
-            .map(|vm| vm.id)
-            .collect();
+        let vms = found.iter().flat_map(|event| &event.vm).map(|vm| vm.id).collect();
         // The next search skips the hidden guests, so that earlier events replace theirs.
         let hidden = search.hidden.len();
         search.hidden.extend(call.hidden(vms).await?);
@@ -118,12 +114,7 @@ mod tests {
 
     #[test]
     fn an_answer_has_a_bounded_number_of_events() {
-        let last = |query| {
-            fields::from_query::<EventQuery>(query)
-                .unwrap()
-                .search(None)
-                .last
-        };
+        let last = |query| fields::from_query::<EventQuery>(query).unwrap().search(None).last;
         let queries = [None, Some("last=7"), Some("last=1000000")];
         assert_eq!(queries.map(last), [50, 7, 2000]);
     }

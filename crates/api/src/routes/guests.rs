@@ -121,11 +121,7 @@ struct ClusterGuests {
 async fn of_cluster(call: Call, filter: Filter) -> ApiResult {
     let filter = filter.checked()?;
     let (visible, state) = (call.visible().await?, call.shared.state()?);
-    let query = call
-        .head
-        .uri
-        .query()
-        .map_or(String::new(), |query| format!("?{query}"));
+    let query = call.head.uri.query().map_or(String::new(), |query| format!("?{query}"));
     let path = format!("/api/v1/guests{query}");
     let (parts, missing) = peers::ask_all(&call, path, peers::QUERY_WITHIN, listed).await?;
     let mut vms = Vec::from_iter(parts.into_iter().flatten());
@@ -135,10 +131,7 @@ async fn of_cluster(call: Call, filter: Filter) -> ApiResult {
         vms.push(Verbatim::new(Placed { vmid, node }, vm));
     }
     vms.sort_by_key(|vm| vm.known.vmid);
-    data(&ClusterGuests {
-        vms: Guests(vms),
-        missing,
-    })
+    data(&ClusterGuests { vms: Guests(vms), missing })
 }
 
 /// The guests of `node` in the answer of its agent.
@@ -170,9 +163,7 @@ async fn guest(call: Call, _: NoFields) -> ApiResult {
 
 async fn recommendations(call: Call, _: NoFields) -> ApiResult {
     let (visible, state) = (call.visible().await?, call.shared.state()?);
-    data(&Vec::from_iter(
-        among(&state, visible).flat_map(VmState::recommendations),
-    ))
+    data(&Vec::from_iter(among(&state, visible).flat_map(VmState::recommendations)))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -185,9 +176,5 @@ struct ApplyBody {
 }
 
 fn apply(call: &Call, ApplyBody { resource, expect }: ApplyBody) -> Result<Command, ApiProblem> {
-    Ok(Command::Apply {
-        vmid: call.vm()?,
-        resource,
-        expect,
-    })
+    Ok(Command::Apply { vmid: call.vm()?, resource, expect })
 }

@@ -32,11 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn valid(call: Call, _: NoFields) -> ApiResult {
     let VmState { vmid, hints, .. } = call.shared.own_guest(call.vm()?)?;
-    data(&Hinted {
-        vmid,
-        hints,
-        refused: Vec::new(),
-    })
+    data(&Hinted { vmid, hints, refused: Vec::new() })
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -68,11 +68,7 @@ async fn follow_hook(call: Call) -> ApiResult {
     let file = hook.secret_file.clone();
     // Not with `read`: the file can be in /etc/pve, and if /etc/pve hangs, the API must still be able to read its
     // own files.
-    let turn = timeout(
-        TURN_WITHIN,
-        Arc::clone(&call.shared.secrets).acquire_owned(),
-    )
-    .await;
+    let turn = timeout(TURN_WITHIN, Arc::clone(&call.shared.secrets).acquire_owned()).await;
     let turn = turn.map_err(|_| unavailable("the secrets of hooks cannot be read now"))?;
     let read = spawn_blocking(move || {
         let _turn = turn;
@@ -103,9 +99,7 @@ async fn follow_hook(call: Call) -> ApiResult {
         reason: String::new(),
         name: String::new(),
     };
-    call.shared
-        .submit_command(command, by, CallerRights::LEAST, Some(key))
-        .await
+    call.shared.submit_command(command, by, CallerRights::LEAST, Some(key)).await
 }
 
 impl Signature {
@@ -170,9 +164,7 @@ fn secret(file: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("the path is not a regular file"));
     }
     let mut secret = Vec::new();
-    fs::File::open(file)?
-        .take(SECRET_MAX + 1)
-        .read_to_end(&mut secret)?;
+    fs::File::open(file)?.take(SECRET_MAX + 1).read_to_end(&mut secret)?;
     let secret = secret.trim_ascii_end().to_vec();
     match secret.len() {
         0 => Err(io::Error::other("the file is empty")),
@@ -203,10 +195,7 @@ mod tests {
     fn read(headers: &[(&'static str, String)]) -> Result<Signature, ApiProblem> {
         let headers = headers.iter().map(|(name, value)| {
             let name = hyper::header::HeaderName::from_static(name);
-            (
-                name,
-                hyper::header::HeaderValue::from_bytes(value.as_bytes()).unwrap(),
-            )
+            (name, hyper::header::HeaderValue::from_bytes(value.as_bytes()).unwrap())
         });
         Signature::read(&headers.collect(), Moment::from_millis(NOW * 1000))
     }
@@ -233,34 +222,17 @@ mod tests {
             hex(&mac.finalize().into_bytes())
         };
         let request = |stamp: i64, digits: String| {
-            read(&[
-                ("x-signature-256", digits),
-                ("x-timestamp", stamp.to_string()),
-            ])
+            read(&[("x-signature-256", digits), ("x-timestamp", stamp.to_string())])
         };
-        assert!(
-            request(NOW - 299, signed(NOW - 299))
-                .unwrap()
-                .is_signed_with(b"key", b"{}")
-        );
-        assert!(
-            !request(NOW, signed(NOW - 1))
-                .unwrap()
-                .is_signed_with(b"key", b"{}")
-        );
+        assert!(request(NOW - 299, signed(NOW - 299)).unwrap().is_signed_with(b"key", b"{}"));
+        assert!(!request(NOW, signed(NOW - 1)).unwrap().is_signed_with(b"key", b"{}"));
         for late in [NOW - 301, NOW + 301, i64::MAX, i64::MIN] {
             assert!(request(late, signed(late)).is_err(), "{late}");
         }
-        assert!(
-            read(&[("x-signature-256", signed(NOW))]).is_err(),
-            "no time"
-        );
+        assert!(read(&[("x-signature-256", signed(NOW))]).is_err(), "no time");
         // The same signature is also valid for the form without a timestamp.
         let copy = read(&[("x-hub-signature-256", signed(NOW))]).unwrap();
         let body = format!("{NOW}.{{}}");
-        assert!(
-            !copy.is_signed_with(b"key", body.as_bytes()),
-            "repeated for ever"
-        );
+        assert!(!copy.is_signed_with(b"key", body.as_bytes()), "repeated for ever");
     }
 }

@@ -64,9 +64,7 @@ impl BillQuery {
             (None, None, Some(_)) => ("from", Err("missing")),
             (Some(_), ..) => ("month", Err("not possible together with `from` and `to`")),
         };
-        period
-            .map(Some)
-            .map_err(|why| ApiProblem::field(name, why.to_owned()))
+        period.map(Some).map_err(|why| ApiProblem::field(name, why.to_owned()))
     }
 }
 
@@ -92,10 +90,8 @@ impl Bill {
             None => call.report(arguments).await?,
         };
         if all_nodes {
-            let (path, within) = (
-                format!("/api/v1/ledger?{}", bill.days()),
-                super::report::REPORT_WITHIN,
-            );
+            let (path, within) =
+                (format!("/api/v1/ledger?{}", bill.days()), super::report::REPORT_WITHIN);
             let (parts, missing) =
                 peers::ask_all(call, path, within, peers::data_of::<Self>).await?;
             bill.add(parts, missing);
@@ -127,8 +123,7 @@ impl Bill {
         arguments.push(vm.to_string());
         let mut bill: Self = call.report(arguments).await?;
         if let Some(guest) = only {
-            bill.ledger
-                .retain(|line| line.uuid.as_deref() == guest.uuid());
+            bill.ledger.retain(|line| line.uuid.as_deref() == guest.uuid());
             let from = call.shared.events_from(Some(guest)).await?;
             bill.hints.retain(|hint| Some(hint.known.at) >= from);
         }

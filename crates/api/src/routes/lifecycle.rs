@@ -77,15 +77,7 @@ struct ManageBody {
 
 fn manage(
     call: &Call,
-    ManageBody {
-        profile,
-        cpu,
-        memory,
-        cpu_method,
-        in_group,
-        prepare,
-        dry_run,
-    }: ManageBody,
+    ManageBody { profile, cpu, memory, cpu_method, in_group, prepare, dry_run }: ManageBody,
 ) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
     if dry_run && profile.is_some() {
@@ -95,11 +87,7 @@ fn manage(
     Ok(Command::Manage {
         vmid,
         profile,
-        limits: AdminLimits {
-            cpu,
-            memory,
-            cpu_method,
-        },
+        limits: AdminLimits { cpu, memory, cpu_method },
         in_group,
         prepare,
         dry_run,
@@ -124,21 +112,10 @@ struct PrepareBody {
 
 fn prepare(
     call: &Call,
-    PrepareBody {
-        dry_run,
-        undo,
-        deflate_on_oom,
-        only_needed,
-    }: PrepareBody,
+    PrepareBody { dry_run, undo, deflate_on_oom, only_needed }: PrepareBody,
 ) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
-    Ok(Command::Prepare {
-        vmid,
-        dry_run,
-        undo,
-        deflate_on_oom,
-        only_needed,
-    })
+    Ok(Command::Prepare { vmid, dry_run, undo, deflate_on_oom, only_needed })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -175,11 +152,7 @@ struct UndoRightsizeBody {
 }
 
 fn undo_rightsize(call: &Call, body: UndoRightsizeBody) -> Result<Command, ApiProblem> {
-    Ok(Command::UndoRightsize {
-        vmid: call.vm()?,
-        resource: body.resource,
-        dry_run: body.dry_run,
-    })
+    Ok(Command::UndoRightsize { vmid: call.vm()?, resource: body.resource, dry_run: body.dry_run })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -194,17 +167,10 @@ struct ReleaseBody {
 
 fn release(
     call: &Call,
-    ReleaseBody {
-        force,
-        undo_prepare,
-    }: ReleaseBody,
+    ReleaseBody { force, undo_prepare }: ReleaseBody,
 ) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
-    Ok(Command::Release {
-        vmid,
-        force,
-        undo_prepare,
-    })
+    Ok(Command::Release { vmid, force, undo_prepare })
 }
 
 fn cancel(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {

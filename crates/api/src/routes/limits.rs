@@ -28,11 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn valid(call: Call, _: NoFields) -> ApiResult {
     let vm = call.shared.own_guest(call.vm()?)?;
-    data(&LimitsSet {
-        vmid: vm.vmid,
-        limits: vm.limits,
-        allow: vm.allow,
-    })
+    data(&LimitsSet { vmid: vm.vmid, limits: vm.limits, allow: vm.allow })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -50,12 +46,7 @@ fn set(call: &Call, LimitsBody { cpu, memory, until }: LimitsBody) -> Result<Com
         let why = "the request needs limits for cpu (cores) or memory (MiB)";
         return Err(ApiProblem::field("cpu", why.to_owned()));
     }
-    Ok(Command::Limit {
-        vmid: call.vm()?,
-        cpu,
-        memory,
-        until,
-    })
+    Ok(Command::Limit { vmid: call.vm()?, cpu, memory, until })
 }
 
 #[derive(Deserialize, JsonSchema)]

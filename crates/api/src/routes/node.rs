@@ -32,9 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post("node/reload", Needs::Node(&["Sys.Modify"]))
             .summary("Reads the configuration again")
             .action("reload")
-            .commands(Output::own::<Reloaded>("reloaded"), |_, _: NoFields| {
-                Ok(Command::Reload)
-            }),
+            .commands(Output::own::<Reloaded>("reloaded"), |_, _: NoFields| Ok(Command::Reload)),
     ]
 }
 

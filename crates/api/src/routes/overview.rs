@@ -32,10 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
             .responds(Output::own::<NodeSummary>("overview"), of_node),
         Route::get("cluster/overview", Needs::Cluster(&["Sys.Audit"]))
             .summary("The overview of each node")
-            .responds(
-                Output::own::<ClusterSummary>("cluster-overview"),
-                of_cluster,
-            ),
+            .responds(Output::own::<ClusterSummary>("cluster-overview"), of_cluster),
         Route::get("cluster/failover", Needs::Cluster(&["Sys.Audit"]))
             .summary("Whether the other nodes can take the guests of each node")
             .responds(Output::own::<Failover>("failover"), can_lose_a_node),
@@ -101,12 +98,8 @@ async fn of_node(call: Call, query: OverviewQuery) -> ApiResult {
 
 async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
     let path = "/api/v1/overview".to_owned();
-    let others = peers::ask_all(
-        &call,
-        path,
-        super::report::REPORT_WITHIN,
-        peers::data_of::<NodeSummary>,
-    );
+    let others =
+        peers::ask_all(&call, path, super::report::REPORT_WITHIN, peers::data_of::<NodeSummary>);
     let (own, (mut nodes, missing)) =
         tokio::try_join!(NodeSummary::read(&call, ReportAge::New), others)?;
     nodes.push(own);
@@ -182,10 +175,9 @@ async fn report(
     if age == ReportAge::New {
         match super::report::visible(call).await {
             Ok(new) => return Ok(new),
-            Err(why) => last.notes.push(format!(
-                "These verdicts are from {}: {}.",
-                last.at, why.message
-            )),
+            Err(why) => {
+                last.notes.push(format!("These verdicts are from {}: {}.", last.at, why.message))
+            }
         }
     }
     super::report::restrict(call, last).await
@@ -212,22 +204,14 @@ impl NodeSummary {
         if !audits_node {
             return Ok(summary);
         }
-        let visible: BTreeSet<VmId> = summary
-            .report
-            .guests
-            .iter()
-            .map(|guest| guest.vmid)
-            .collect();
-        let problems = state
-            .problems
-            .iter()
-            .filter(|one| one.vm.is_none_or(|vm| visible.contains(&vm)));
+        let visible: BTreeSet<VmId> =
+            summary.report.guests.iter().map(|guest| guest.vmid).collect();
+        let problems =
+            state.problems.iter().filter(|one| one.vm.is_none_or(|vm| visible.contains(&vm)));
         summary.problems = Some(problems.count());
         summary.physical_mib = Some(state.host.memory_total);
         summary.available_mib = state.host.memory_available.get();
-        summary
-            .report
-            .set_overcommit(&state.node, state.host.capacity);
+        summary.report.set_overcommit(&state.node, state.host.capacity);
         summary.more_guests = more_guests(call, std::slice::from_ref(&summary)).await?;
         let add_past = move |directory: &Path| {
             let now = clock::now();
@@ -249,19 +233,14 @@ impl NodeSummary {
         {
             Ok(week) => self.week = week,
             Err(HistoryError::Missing(_)) => {}
-            Err(why) => self
-                .report
-                .notes
-                .push(format!("The memory of the last week is unknown: {why}.")),
+            Err(why) => {
+                self.report.notes.push(format!("The memory of the last week is unknown: {why}."))
+            }
         }
     }
 
     fn add_changes(&mut self, directory: &Path, now: Moment, visible: &BTreeSet<VmId>) {
-        let search = Search {
-            from: Some(now - WEEK),
-            last: usize::MAX,
-            ..Search::default()
-        };
+        let search = Search { from: Some(now - WEEK), last: usize::MAX, ..Search::default() };
         let (mut scale_ups, mut last) = (0, BTreeMap::new());
         // The events come newest first. None is kept, because a week can have thousands.
         let count = |event: &EventKind| {
@@ -272,8 +251,7 @@ impl NodeSummary {
                 let (vmid, at, from, to) =
                     (done.change.vm, done.at, done.change.from, done.change.to);
                 scale_ups += usize::from(to.value() > from.value());
-                last.entry(vmid)
-                    .or_insert(AppliedChange { vmid, at, from, to });
+                last.entry(vmid).or_insert(AppliedChange { vmid, at, from, to });
             }
             false
         };
@@ -282,10 +260,9 @@ impl NodeSummary {
                 (self.scale_ups, self.last_changes) =
                     (Some(scale_ups), last.into_values().collect())
             }
-            Err(why) => self
-                .report
-                .notes
-                .push(format!("The changes of the last week are unknown: {why}.")),
+            Err(why) => {
+                self.report.notes.push(format!("The changes of the last week are unknown: {why}."))
+            }
         }
     }
 }

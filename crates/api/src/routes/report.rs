@@ -111,13 +111,7 @@ impl LastReport {
         }
         let (began, commands, assessed) = (Instant::now(), shared.ended_commands(), assessed());
         let result = shared.report(vec!["report".into()], String::new()).await;
-        let made = last.insert(Made {
-            began,
-            ended: Instant::now(),
-            commands,
-            assessed,
-            result,
-        });
+        let made = last.insert(Made { began, ended: Instant::now(), commands, assessed, result });
         made.result.clone()
     }
 }

@@ -83,17 +83,11 @@ async fn all_samples(call: Call, query: RangeQuery) -> ApiResult {
         is_known = true;
     }
     // A VM that is new has no samples yet.
-    let is_managed = call
-        .shared
-        .state()
-        .is_ok_and(|state| state.vm(vm).is_some());
+    let is_managed = call.shared.state().is_ok_and(|state| state.vm(vm).is_some());
     if !is_known && !is_managed {
         return Err(no_samples(vm, &missing));
     }
-    data(&FromAllNodes {
-        data: series,
-        missing,
-    })
+    data(&FromAllNodes { data: series, missing })
 }
 
 /// The trends of the guest, from the samples of all nodes. If another agent asks for this node's part, the response has
@@ -131,10 +125,7 @@ async fn trends(call: Call, _: NoFields) -> ApiResult {
     }
     let past: TrendSamples = past.ok_or_else(|| no_samples(vm, &missing))?;
     let trends = past.trends(vm, &most, now);
-    data(&FromAllNodes {
-        data: trends,
-        missing,
-    })
+    data(&FromAllNodes { data: trends, missing })
 }
 
 /// The problem that no node has samples of `vm`, as far as they answered.

@@ -65,10 +65,7 @@ async fn session(call: Call, query: SessionQuery) -> ApiResult {
     let many = Result::<Vec<VmId>, _>::from_iter(many.map(str::parse))
         .map_err(|e| ApiProblem::field("vmids", e.to_string()))?;
     if many.len() > AT_ONCE {
-        return Err(ApiProblem::field(
-            "vmids",
-            format!("more than {AT_ONCE} guests"),
-        ));
+        return Err(ApiProblem::field("vmids", format!("more than {AT_ONCE} guests")));
     }
     let mut may = permitted(&call, None).await?;
     if vm.is_some() {

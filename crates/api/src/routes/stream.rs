@@ -45,15 +45,9 @@ async fn begin(call: Call, _: NoFields) -> ApiResult {
     call.visible().await?;
     let shared = &call.shared;
     let last = call.head.headers.get("last-event-id").map(|id| {
-        let place = id
-            .to_str()
-            .ok()
-            .and_then(|id| id.parse::<EventCursor>().ok());
+        let place = id.to_str().ok().and_then(|id| id.parse::<EventCursor>().ok());
         place.ok_or_else(|| {
-            ApiProblem::new(
-                ProblemCode::BadRequest,
-                "Last-Event-ID is not the id of an event",
-            )
+            ApiProblem::new(ProblemCode::BadRequest, "Last-Event-ID is not the id of an event")
         })
     });
     let last = last.transpose()?;
@@ -85,10 +79,7 @@ async fn run(call: &Call, last: Option<EventCursor>, mut out: Sender<Bytes>) -> 
 
     let mut decided = None;
     loop {
-        let added = shared
-            .read(move |directory| events::since(directory, at))
-            .await
-            .ok()?;
+        let added = shared.read(move |directory| events::since(directory, at)).await.ok()?;
         if added.lost {
             let id = id(added.end);
             send(&mut out, format!("{id}event: lost\ndata: {{}}\n\n")).await?;
@@ -186,8 +177,5 @@ async fn is_of_present_guest(shared: &ServerContext, event: &Value, at: Moment) 
 
 /// Sends a part. Returns `None` if the client has disconnected or does not receive it in time.
 async fn send(out: &mut Sender<Bytes>, text: String) -> Option<()> {
-    timeout(TAKES_WITHIN, out.send_data(text.into()))
-        .await
-        .ok()?
-        .ok()
+    timeout(TAKES_WITHIN, out.send_data(text.into())).await.ok()?.ok()
 }

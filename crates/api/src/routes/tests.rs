@@ -50,9 +50,7 @@ async fn record(directory: &Path, begin: Moment, need: f64) {
         let samples = std::slice::from_ref(&sample);
         recorder.record(begin + MINUTE * minute, samples, MINUTE, Mib(512));
     }
-    recorder
-        .stop(begin + HOUR, Mib(512), &Zone::default())
-        .await;
+    recorder.stop(begin + HOUR, Mib(512), &Zone::default()).await;
 }
 
 /// VM 101 was on pve2 before, never on pve3, and pve4 is offline. pve3 has VM 104, which is not managed.
@@ -77,10 +75,7 @@ impl Peers for Others {
             let answer = json!({ "data": [node, request.method.as_str(), request.path] });
             return Box::pin(ready(Ok((StatusCode::OK, answer.to_string().into()))));
         }
-        assert!(
-            peers::is_part(&request.headers),
-            "it does not ask others again"
-        );
+        assert!(peers::is_part(&request.headers), "it does not ask others again");
         let reader = Reader::open(&self.0.join(FILE)).unwrap();
         let path = request.path.strip_prefix("/api/v1/guests/qemu/").unwrap();
         let path = path.split('?').next().unwrap();
@@ -230,10 +225,7 @@ async fn the_total_of_a_ledger_has_the_other_nodes_and_does_not_reveal_hidden_vm
 async fn a_request_for_an_unmanaged_guest_goes_to_its_node_but_no_further() {
     let (_directories, router) = moved().await;
     let answer = get(&router, "guests/qemu/104/doctor", None).await;
-    assert_eq!(
-        answer["data"],
-        json!(["pve3", "GET", "/api/v1/guests/qemu/104/doctor"])
-    );
+    assert_eq!(answer["data"], json!(["pve3", "GET", "/api/v1/guests/qemu/104/doctor"]));
     let passed_on = get(&router, "guests/qemu/104/hints", Some("whole")).await;
     assert_eq!(passed_on["code"], "not-found", "{passed_on}");
 }

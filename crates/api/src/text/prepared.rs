@@ -62,10 +62,9 @@ pub fn text(flags: Flags, prepared: &Prepared) -> String {
 fn headline(prepared: &Prepared) -> String {
     let guest = format!("{} {}", prepared.kind, prepared.vmid);
     match (&prepared.undone, &prepared.command) {
-        (Some(undone), _) if prepared.done => format!(
-            "{guest} gets its earlier settings back: {}.",
-            undone.restored.join(", ")
-        ),
+        (Some(undone), _) if prepared.done => {
+            format!("{guest} gets its earlier settings back: {}.", undone.restored.join(", "))
+        }
         (Some(_), _) => format!("{guest} has nothing to undo: no change by prepare is recorded."),
         (_, Some(command)) if prepared.done => format!("done: {command}"),
         (_, Some(command)) => command.clone(),
@@ -95,31 +94,16 @@ pub fn gain<T: Copy + Ord + Into<Amount>>(span: Option<Span<T>>) -> Option<Strin
 
 /// The sentences about one guest, each with its label.
 pub fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> {
-    let not_advised = prepared
-        .not_advised
-        .iter()
-        .map(|why| ("Obstacle", why.clone()));
-    let unknown = prepared
-        .not_known
-        .iter()
-        .map(|why| ("Unknown", why.clone()));
+    let not_advised = prepared.not_advised.iter().map(|why| ("Obstacle", why.clone()));
+    let unknown = prepared.not_known.iter().map(|why| ("Unknown", why.clone()));
     let kept = prepared.undone.iter().flat_map(|undone| &undone.kept);
     let kept = kept.map(|option| ("Kept", format!("{option}, which was changed after prepare")));
-    let costs = (!prepared.costs.is_empty()).then(|| {
-        (
-            "Side effects",
-            "see `vm-autoscale prepare --help`".to_owned(),
-        )
-    });
+    let costs = (!prepared.costs.is_empty())
+        .then(|| ("Side effects", "see `vm-autoscale prepare --help`".to_owned()));
     let device = (prepared.virtio_mem == Some(VirtioMemChange::Added))
         .then(|| ("virtio-mem", VIRTIO_MEM_COSTS.join(". Also, ")));
     let warnings = prepared.warnings.iter().map(|why| ("Warning", why.clone()));
-    warnings
-        .chain(not_advised)
-        .chain(unknown)
-        .chain(costs)
-        .chain(device)
-        .chain(kept)
+    warnings.chain(not_advised).chain(unknown).chain(costs).chain(device).chain(kept)
 }
 
 /// The paragraphs on deflate-on-oom and Terraform.
@@ -142,10 +126,8 @@ pub fn additions(flags: Flags, guests: &[Prepared]) -> String {
             continue;
         }
         for (resource, lines) in &guest.terraform.resources {
-            text += &format!(
-                "\n# {} {} in Terraform, as {resource}\n{lines}",
-                guest.kind, guest.vmid
-            );
+            text +=
+                &format!("\n# {} {} in Terraform, as {resource}\n{lines}", guest.kind, guest.vmid);
         }
         if guest.kind == GuestKind::Qemu {
             text += "# The lines ignore tags: opt in with select.vms.\n";

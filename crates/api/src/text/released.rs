@@ -15,18 +15,13 @@ pub fn add_undo(released: &mut Released, undo: Result<Prepared, String>) {
             released.attention.extend(prepared.warnings);
             released.undone = prepared.undone;
         }
-        Err(why) => released
-            .attention
-            .push(format!("the preparation is not undone: {why}")),
+        Err(why) => released.attention.push(format!("the preparation is not undone: {why}")),
     }
 }
 
 /// The lines about one guest. They explain the end of the opt-in only if the guest `is_alone` in the output.
 pub fn text(released: &Released, is_alone: bool) -> String {
-    let mut text = format!(
-        "{} {} is no longer managed.\n",
-        released.kind, released.vmid
-    );
+    let mut text = format!("{} {} is no longer managed.\n", released.kind, released.vmid);
     for command in &released.commands {
         text += &format!("  ran: {command}\n");
     }
@@ -42,10 +37,7 @@ pub fn text(released: &Released, is_alone: bool) -> String {
     if !released.prepared.is_empty() {
         text += &format!("  stays as prepared: {}\n", released.prepared.join(", "));
         if is_alone {
-            text += &format!(
-                "  `vm-autoscale prepare {} --undo` takes that back\n",
-                released.vmid
-            );
+            text += &format!("  `vm-autoscale prepare {} --undo` takes that back\n", released.vmid);
         }
     }
     if let Some(undone) = &released.undone {

@@ -11,11 +11,7 @@ pub fn text(set: &SizesSet) -> String {
     let mut text = String::new();
     for (resource, change) in set.changes() {
         let [from, to] = [change.from, change.to].map(|size| resource.amount(size));
-        let when = if change.pending {
-            "at the next power cycle"
-        } else {
-            "now"
-        };
+        let when = if change.pending { "at the next power cycle" } else { "now" };
         text += &format!("{resource} {from} → {to} {when}.\n");
     }
     text += &remarks([set]);
@@ -40,7 +36,5 @@ pub fn remarks<'a>(guests: impl IntoIterator<Item = &'a SizesSet>) -> String {
         }
     }
     let lines = by_remark.into_iter();
-    lines
-        .map(|((label, why), ids)| format!("{label} {}: {why}.\n", ranges(&ids)))
-        .collect()
+    lines.map(|((label, why), ids)| format!("{label} {}: {why}.\n", ranges(&ids))).collect()
 }

@@ -12,10 +12,7 @@ use vm_autoscale_model::{Cores, CpuMethod, GuestKind, MemoryMethod, Mib, PolicyK
 
 /// The settings of a VM with up to 8 cores and 8 GiB, with this policy and these methods.
 fn own(policy: PolicyKind, cpu: CpuMethod, memory: MemoryMethod) -> VmSettings {
-    let mut own = VmSettings {
-        policy,
-        ..VmSettings::default()
-    };
+    let mut own = VmSettings { policy, ..VmSettings::default() };
     own.cpu.method = cpu;
     own.memory.method = memory;
     own.memory.unplug = true;
@@ -26,13 +23,7 @@ fn own(policy: PolicyKind, cpu: CpuMethod, memory: MemoryMethod) -> VmSettings {
 }
 
 fn replay<'a>(resource: Resource, settings: &'a Settings, own: &'a VmSettings) -> Replay<'a> {
-    Replay {
-        kind: GuestKind::Qemu,
-        resource,
-        settings,
-        own,
-        begin: Moment::default(),
-    }
+    Replay { kind: GuestKind::Qemu, resource, settings, own, begin: Moment::default() }
 }
 
 /// The maximum of [`own`].
@@ -55,11 +46,7 @@ fn ways() -> Vec<(Resource, VmSettings)> {
         for cpu in [CpuMethod::Vcpus, CpuMethod::Cpulimit] {
             ways.push((Resource::Cpu, own(policy, cpu, MemoryMethod::Off)));
         }
-        for memory in [
-            MemoryMethod::Balloon,
-            MemoryMethod::Dimm,
-            MemoryMethod::Auto,
-        ] {
+        for memory in [MemoryMethod::Balloon, MemoryMethod::Dimm, MemoryMethod::Auto] {
             ways.push((Resource::Memory, own(policy, CpuMethod::Off, memory)));
         }
     }
@@ -68,10 +55,7 @@ fn ways() -> Vec<(Resource, VmSettings)> {
 
 #[test]
 fn a_change_is_live_after_the_time_that_its_method_takes() {
-    let settings = Settings {
-        check_interval: Duration::from_secs(5),
-        ..Settings::default()
-    };
+    let settings = Settings { check_interval: Duration::from_secs(5), ..Settings::default() };
     for (method, seconds) in [(CpuMethod::Vcpus, 2), (CpuMethod::Cpulimit, 1)] {
         let own = own(PolicyKind::Adaptive, method, MemoryMethod::Off);
         let demand = steps(&[(0, 1.5), (6000, 8.0)], 600);
@@ -88,10 +72,7 @@ fn a_change_is_live_after_the_time_that_its_method_takes() {
 
 #[test]
 fn the_daemons_cool_downs_hold() {
-    let settings = Settings {
-        check_interval: Duration::from_secs(1),
-        ..Settings::default()
-    };
+    let settings = Settings { check_interval: Duration::from_secs(1), ..Settings::default() };
     let mut own = own(PolicyKind::Threshold, CpuMethod::Vcpus, MemoryMethod::Off);
     own.cooldown.up = Duration::from_secs(60);
     let demand = steps(&[(0, 0.5), (60, 8.0)], 600);
@@ -108,12 +89,7 @@ fn a_resource_that_is_switched_off_stays_as_it_is() {
     let own = own(PolicyKind::Adaptive, CpuMethod::Off, MemoryMethod::Off);
     let demand = steps(&[(0, 0.1), (600, 8.0)], 600);
     for resource in Resource::ALL {
-        assert_eq!(
-            replay(resource, &settings, &own)
-                .size_history(&demand)
-                .len(),
-            1
-        );
+        assert_eq!(replay(resource, &settings, &own).size_history(&demand).len(), 1);
     }
 }
 
@@ -131,19 +107,12 @@ fn a_container_with_a_tenth_of_its_need_free_is_not_under_pressure() {
 fn a_replay_changes_no_size_during_an_interruption_in_the_recording() {
     let settings = Settings::default();
     for (resource, own) in ways() {
-        let unit = if resource == Resource::Cpu {
-            1.0
-        } else {
-            1024.0
-        };
+        let unit = if resource == Resource::Cpu { 1.0 } else { 1024.0 };
         let points = [(0, unit), (600, unit), (3600, 6.0 * unit)];
         let demand = steps(&points, 600).known_for(Duration::from_secs(600));
         let allocations = replay(resource, &settings, &own).size_history(&demand);
         let unknown = |at: i64| (1_206_000..3_600_000).contains(&at);
-        assert!(
-            allocations.iter().all(|(at, _)| !unknown(*at)),
-            "{allocations:?}"
-        );
+        assert!(allocations.iter().all(|(at, _)| !unknown(*at)), "{allocations:?}");
     }
 }
 
@@ -172,10 +141,7 @@ fn windows_open_by_the_historys_own_time() {
         days: Days::named("tue").unwrap(),
         from: TimeOfDay::new(8, 0).unwrap(),
         to: TimeOfDay::new(9, 0).unwrap(),
-        sets: Overrides {
-            cpu_min: Some(Cores::whole(4)),
-            ..Overrides::default()
-        },
+        sets: Overrides { cpu_min: Some(Cores::whole(4)), ..Overrides::default() },
     }];
     // 2026-11-24 is a Tuesday; the history begins half an hour before the window.
     let begin: jiff::Timestamp = "2026-11-24T07:30:00Z".parse().unwrap();
@@ -188,11 +154,7 @@ fn windows_open_by_the_historys_own_time() {
         let before = allocations.iter().rfind(|(at, _)| *at <= minute * 60_000);
         before.unwrap().1
     };
-    assert_eq!(
-        [held(29), held(31), held(89)],
-        [1.0, 4.0, 4.0],
-        "{allocations:?}"
-    );
+    assert_eq!([held(29), held(31), held(89)], [1.0, 4.0, 4.0], "{allocations:?}");
     assert_eq!(held(110), 1.0, "{allocations:?}");
 }
 

@@ -94,14 +94,8 @@ pub(super) fn guest_cells(vm: &VmReport) -> Vec<String> {
     let size = |resource, way| {
         Total::of(&[vm], resource, way).map_or("?".to_owned(), |total| format!("{:.1}", total.mean))
     };
-    let mut cells = RESOURCES
-        .map(|of| [Today, Agent, Shrinking].map(|way| size(of, way)))
-        .concat();
-    let has = |resource| {
-        vm.methods
-            .iter()
-            .any(|method| method.resource() == resource)
-    };
+    let mut cells = RESOURCES.map(|of| [Today, Agent, Shrinking].map(|way| size(of, way))).concat();
+    let has = |resource| vm.methods.iter().any(|method| method.resource() == resource);
     let live = match RESOURCES.map(has) {
         [true, true] => "both",
         [true, false] => "memory",
@@ -122,11 +116,7 @@ pub(super) fn ways(guests: &[&VmReport]) -> Vec<(SizingMethod, Vec<String>)> {
         way => totals(way) != [None, None],
     };
     let cells = |total: Option<Total>| match total {
-        Some(of) => [
-            round(of.mean),
-            percent(of.starved_time()),
-            of.bill.changes.to_string(),
-        ],
+        Some(of) => [round(of.mean), percent(of.starved_time()), of.bill.changes.to_string()],
         None => ["?"; 3].map(str::to_owned),
     };
     let ways = [Today, Agent, Shrinking, Prepared, Predecessor];
@@ -141,11 +131,7 @@ pub(super) fn conclusions(guests: &[&VmReport]) -> Vec<String> {
     if starved.len() > NAMED {
         sentences.push(format!("In all, {} guests are starved.", starved.len()));
     }
-    sentences.extend(
-        RESOURCES
-            .into_iter()
-            .filter_map(|resource| change(guests, resource)),
-    );
+    sentences.extend(RESOURCES.into_iter().filter_map(|resource| change(guests, resource)));
     sentences.extend(gain_of_prepare(guests));
     if guests.iter().any(|vm| vm.kind.is_none()) {
         let assumed = "A trace is simulated as a VM with hotplug and ballooning, and its ceiling counts as today's size. It has `shrink: always`, \
@@ -159,10 +145,7 @@ pub(super) fn conclusions(guests: &[&VmReport]) -> Vec<String> {
 
 fn starvation(vm: &VmReport) -> String {
     let (resource, today) = worst_shortage(vm);
-    let has_method = vm
-        .methods
-        .iter()
-        .any(|method| method.resource() == resource);
+    let has_method = vm.methods.iter().any(|method| method.resource() == resource);
     let helps = |way| starved_time(vm, resource, way) < today / 2.0;
     let max = format!("a higher `{}.max`", resource.key());
     let remedy = match vm.kind {
@@ -190,18 +173,10 @@ fn change(guests: &[&VmReport], resource: Resource) -> Option<String> {
     };
     let mut text = format!("{name}: {}", compared(Agent));
     if compared(Shrinking) != compared(Agent) {
-        text += &format!(
-            " with your settings; {} with `shrink: always`",
-            compared(Shrinking)
-        );
+        text += &format!(" with your settings; {} with `shrink: always`", compared(Shrinking));
     }
     // The unused part of a container's limit occupies nothing.
-    let vms = Vec::from_iter(
-        guests
-            .iter()
-            .copied()
-            .filter(|vm| vm.kind != Some(GuestKind::Lxc)),
-    );
+    let vms = Vec::from_iter(guests.iter().copied().filter(|vm| vm.kind != Some(GuestKind::Lxc)));
     let spare = |of: &[&VmReport]| mean(of, resource, Today) - mean(of, resource, Shrinking);
     text += &match resource {
         _ if spare(guests) < 0.05 => ".".to_owned(),
@@ -238,10 +213,7 @@ pub(super) fn round(value: f64) -> String {
         value if value == 0.0 || value >= 100.0 => format!("{value:.0}"),
         value if value >= 10.0 => format!("{value:.1}").trim_end_matches(".0").to_owned(),
         value if value < 0.005 => "<0.01".to_owned(),
-        value => format!("{value:.2}")
-            .trim_end_matches('0')
-            .trim_end_matches('.')
-            .to_owned(),
+        value => format!("{value:.2}").trim_end_matches('0').trim_end_matches('.').to_owned(),
     }
 }
 
@@ -256,9 +228,7 @@ mod tests {
     #[test]
     fn a_small_value_is_not_shown_as_zero() {
         assert_eq!(
-            [0.0, 0.001, 0.05, 4.5, 12.04, 99.96, 1234.5]
-                .map(round)
-                .join(" "),
+            [0.0, 0.001, 0.05, 4.5, 12.04, 99.96, 1234.5].map(round).join(" "),
             "0 <0.01 0.05 4.5 12 100 1234"
         );
     }

@@ -56,10 +56,7 @@ fn guest(vm: &VmReport) -> Value {
         let course = vm.course(resource)?;
         let (name, plot) = match resource {
             Resource::Cpu => ("CPU", plot(&course, 1.0, |top| counted(top, "core"))),
-            Resource::Memory => (
-                "Memory",
-                plot(&course, 1.0 / 1024.0, |top| format!("{top} GiB")),
-            ),
+            Resource::Memory => ("Memory", plot(&course, 1.0 / 1024.0, |top| format!("{top} GiB"))),
         };
         Some(context! { resource => name, max => resource.amount(course.max).to_string(), ..plot })
     });

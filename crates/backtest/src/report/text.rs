@@ -21,9 +21,7 @@ pub fn text(report: &BacktestReport, width: usize) -> String {
     let guests = overview::sorted(&report.vms);
     let has_changes = report.vms.iter().any(overview::is_resized);
     let mut text = match guests[..] {
-        [vm] => Resource::ALL
-            .map(|resource| charts(vm, resource, width))
-            .concat(),
+        [vm] => Resource::ALL.map(|resource| charts(vm, resource, width)).concat(),
         _ if has_changes => list(&guests, width),
         _ => String::new(),
     };
@@ -46,34 +44,20 @@ pub fn text(report: &BacktestReport, width: usize) -> String {
 /// Cells that are aligned to the right.
 fn columns(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
     let cells = cells.iter().map(AsRef::as_ref).zip(widths.iter().copied());
-    cells
-        .map(|(cell, width)| format!(" {cell:>width$}"))
-        .collect()
+    cells.map(|(cell, width)| format!(" {cell:>width$}")).collect()
 }
 
 fn list(guests: &[&VmReport], width: usize) -> String {
     const WIDTHS: [usize; 8] = [6, 6, 6, 7, 5, 6, 7, 7];
     let longest = guests.iter().map(|vm| vm.trace.chars().count()).max();
-    let names = longest
-        .unwrap_or(0)
-        .clamp(NAMES, NAMES + width.saturating_sub(80));
+    let names = longest.unwrap_or(0).clamp(NAMES, NAMES + width.saturating_sub(80));
     let above = columns(
-        &[
-            "average memory, GiB",
-            "average CPU cores",
-            "STARVED",
-            "SCALES",
-        ],
+        &["average memory, GiB", "average CPU cores", "STARVED", "SCALES"],
         &[20, 20, 7, 7],
     );
-    let heads = [
-        "TODAY", "AGENT", "SHRUNK", "TODAY", "AGENT", "SHRUNK", "TODAY", "LIVE",
-    ];
+    let heads = ["TODAY", "AGENT", "SHRUNK", "TODAY", "AGENT", "SHRUNK", "TODAY", "LIVE"];
     let heads = columns(&heads, &WIDTHS);
-    let mut text = format!(
-        "{DIM}{:names$}{above}\n{:names$}{heads}{DIM:#}\n",
-        "", "GUEST"
-    );
+    let mut text = format!("{DIM}{:names$}{above}\n{:names$}{heads}{DIM:#}\n", "", "GUEST");
     for vm in guests {
         let cells = columns(&overview::guest_cells(vm), &WIDTHS);
         text += &format!("{:names$}{cells}\n", sanitize(&vm.trace, names));
@@ -85,26 +69,11 @@ fn list(guests: &[&VmReport], width: usize) -> String {
 
 fn ways(guests: &[&VmReport]) -> String {
     const WIDTHS: [usize; 6] = [9, 8, 8, 11, 8, 8];
-    let heads = [
-        "AVG GiB",
-        "STARVED",
-        "CHANGES",
-        "AVG CORES",
-        "STARVED",
-        "CHANGES",
-    ];
+    let heads = ["AVG GiB", "STARVED", "CHANGES", "AVG CORES", "STARVED", "CHANGES"];
     let mut text = format!("{DIM}{:NAMES$}{}{DIM:#}\n", "", columns(&heads, &WIDTHS));
     for (way, cells) in overview::ways(guests) {
-        let style = if way == SizingMethod::Agent {
-            BOLD
-        } else {
-            Style::new()
-        };
-        text += &format!(
-            "{style}{:NAMES$}{}{style:#}\n",
-            way.name(),
-            columns(&cells, &WIDTHS)
-        );
+        let style = if way == SizingMethod::Agent { BOLD } else { Style::new() };
+        text += &format!("{style}{:NAMES$}{}{style:#}\n", way.name(), columns(&cells, &WIDTHS));
     }
     text + &format!(
         "{DIM}STARVED: the part of the time in which a guest needed more than it had.{DIM:#}\n"
@@ -118,18 +87,12 @@ fn charts(vm: &VmReport, resource: Resource, width: usize) -> String {
     };
     let count = width.saturating_sub(NAMES).clamp(10, WIDEST);
     let line = |name: &str, style: Style, points: Vec<Option<f64>>| {
-        format!(
-            "{name:NAMES$}{style}{}{style:#}\n",
-            bars(&points, course.max)
-        )
+        format!("{name:NAMES$}{style}{}{style:#}\n", bars(&points, course.max))
     };
     let sizes = |sizes| chart::size_points(sizes, course.demand.end(), count);
     let cyan = AnsiColor::Cyan.on_default();
-    let mut text = line(
-        &format!("{resource} needed"),
-        DIM,
-        chart::peak_needs(course.demand, count),
-    );
+    let mut text =
+        line(&format!("{resource} needed"), DIM, chart::peak_needs(course.demand, count));
     text += &line("  given", cyan, sizes(course.given));
     if let Some(shrinking) = course.shrinking {
         text += &line(SizingMethod::Shrinking.name(), cyan, sizes(shrinking));

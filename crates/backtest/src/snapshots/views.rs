@@ -20,11 +20,7 @@ pub(super) fn guest_capabilities(
     shrinks: bool,
 ) -> Capabilities {
     let (least, most) = (resource.amount(grid.min), resource.amount(grid.top()));
-    let moves = || Capability::Now {
-        least,
-        most,
-        shrinks,
-    };
+    let moves = || Capability::Now { least, most, shrinks };
     let mut can = Capabilities::none("not simulated");
     if kind == GuestKind::Lxc {
         let methods = [Method::ContainerCpuLimit, Method::Limit, Method::Cores];
@@ -121,15 +117,10 @@ pub(super) fn cpu_usage(
     if usage.is_empty() {
         return Reading::unknown("not in the history");
     }
-    let sample = |sample: &Usage| CpuSample {
-        span: sample.span,
-        mean: Cores::from_f64(sample.value),
-    };
+    let sample =
+        |sample: &Usage| CpuSample { span: sample.span, mean: Cores::from_f64(sample.value) };
     let span: Duration = usage.iter().map(|sample| sample.span).sum();
-    let used: f64 = usage
-        .iter()
-        .map(|sample| sample.value * sample.span.as_secs_f64())
-        .sum();
+    let used: f64 = usage.iter().map(|sample| sample.value * sample.span.as_secs_f64()).sum();
     let usage = CpuUsage {
         mean: Cores::from_f64(used / span.as_secs_f64()),
         samples: usage.iter().map(sample).collect(),

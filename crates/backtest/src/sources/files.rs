@@ -18,16 +18,11 @@ pub fn from_files(
     settings: &Settings,
 ) -> Result<Sources, String> {
     check_unique(files, |file| printable_name(file))?;
-    let mut sources = Sources {
-        histories: Vec::new(),
-        notes: Vec::new(),
-    };
+    let mut sources = Sources { histories: Vec::new(), notes: Vec::new() };
     for trace in map_in_parallel(files, |file| read_trace(file, options)) {
         let (trace, assumptions) = trace?;
         let name = sanitize(&trace.name, 80);
-        sources
-            .notes
-            .extend(assumptions.iter().map(|note| format!("{name}: {note}")));
+        sources.notes.extend(assumptions.iter().map(|note| format!("{name}: {note}")));
         let (own, note) = sized_by(&trace.name, profile, settings)?;
         let history = History::new(trace, &methods.applied_to(own.clone()));
         sources.histories.push(history);

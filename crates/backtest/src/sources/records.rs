@@ -72,9 +72,7 @@ pub async fn from_records(
         // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
         let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok();
         let reader = reader.map(|reader| reader.restricted_to(Some(vm.guest.clone())));
-        let own = reader
-            .as_ref()
-            .and_then(|reader| samples(reader, vm.id, timeframe));
+        let own = reader.as_ref().and_then(|reader| samples(reader, vm.id, timeframe));
         let record = match (record, &own) {
             (Ok(record), _) => record,
             (Err(_), Some(_)) => Vec::new(),
@@ -92,9 +90,7 @@ pub async fn from_records(
             continue;
         };
         notes.extend(
-            notes_about(vm, &trace, own.as_ref(), &points)
-                .into_iter()
-                .map(|note| (note, vm)),
+            notes_about(vm, &trace, own.as_ref(), &points).into_iter().map(|note| (note, vm)),
         );
         let guest = RealGuest {
             config: &vm.config,
@@ -103,11 +99,7 @@ pub async fn from_records(
             places: &places,
         };
         let sufficient = reader.and_then(|reader| sufficient_sizes(&reader, vm.id));
-        histories.push(History::of_guest(
-            trace,
-            &guest,
-            sufficient.unwrap_or_default(),
-        ));
+        histories.push(History::of_guest(trace, &guest, sufficient.unwrap_or_default()));
     }
 
     if !empty.is_empty() {
@@ -128,15 +120,11 @@ fn this_node(layout: &Layout) -> StartNodes {
         cpus_elsewhere: Default::default(),
         ceiling: None,
         here: StartNode {
-            cpus: CpuTimes::read(&layout.proc())
-                .ok()
-                .map(|times| times.cpus().floor()),
+            cpus: CpuTimes::read(&layout.proc()).ok().map(|times| times.cpus().floor()),
             limits: DimmLimits::read(layout),
         },
         others: Vec::new(),
-        memory: NodeMemory::read(&layout.proc())
-            .ok()
-            .map(|memory| memory.total),
+        memory: NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total),
     }
 }
 
@@ -176,20 +164,15 @@ fn find(
     let files = Mounted::new(layout.clone());
     let read = OwnedConfig::read(&files, &node, vm).map_err(|e| left_out(&e))?;
     let datacenter = Datacenter::read(layout).map_err(|e| e.to_string())?;
-    let own = settings
-        .after_opt_in(&datacenter.candidate(vm, &read.config))
-        .map_err(|e| left_out(&e))?;
+    let own =
+        settings.after_opt_in(&datacenter.candidate(vm, &read.config)).map_err(|e| left_out(&e))?;
     let own = with_explicit_shrink(
         &own,
         &read.known_preparation(&files).percentage_base(),
         &settings.ledger,
     );
     let own = read.with_limits(&files, &own).map_err(|e| left_out(&e))?;
-    let OwnedConfig {
-        config,
-        mut configured,
-        ..
-    } = read;
+    let OwnedConfig { config, mut configured, .. } = read;
     // The agent never changes `cores` of a VM.
     configured.max_vcpus = config.configured_options().max_vcpus;
     Ok(Recorded {
@@ -250,12 +233,7 @@ fn samples(reader: &Reader, vm: VmId, timeframe: Timeframe) -> Option<Series> {
     let [span, step] = [days * 86_400, step].map(Duration::from_secs);
     let now = clock::now();
     let series = reader.series(vm, now - span, now, Some(step)).ok()?;
-    series
-        .cpu
-        .need
-        .iter()
-        .any(Option::is_some)
-        .then_some(series)
+    series.cpu.need.iter().any(Option::is_some).then_some(series)
 }
 
 fn own_points(own: &Series) -> Vec<Point> {
@@ -284,12 +262,7 @@ fn memory_of(kind: GuestKind) -> &'static str {
 
 /// The note about the time at which the agent's samples begin; `None` if they cover the whole timeframe.
 fn since(own: &Series, kind: GuestKind) -> Option<String> {
-    let first = own
-        .cpu
-        .need
-        .iter()
-        .position(Option::is_some)
-        .filter(|index| *index > 0)?;
+    let first = own.cpu.need.iter().position(Option::is_some).filter(|index| *index > 0)?;
     let first = own.times().nth(first)?.to_string();
     let memory = match kind {
         GuestKind::Qemu => "includes page cache",
@@ -324,12 +297,8 @@ fn trace(
 /// Whether a record has the memory of the QEMU process instead of the guest's. Proxmox VE 9 records that value for a
 /// guest without balloon statistics. It does not show the need, and can exceed the VM's memory.
 fn has_memory_of_the_host(record: &[RrdPoint]) -> bool {
-    let exceeds = |point: &RrdPoint| {
-        point
-            .mem
-            .zip(point.maxmem)
-            .is_some_and(|(mem, max)| mem > max)
-    };
+    let exceeds =
+        |point: &RrdPoint| point.mem.zip(point.maxmem).is_some_and(|(mem, max)| mem > max);
     record.iter().any(exceeds)
 }
 
@@ -349,9 +318,7 @@ fn notes_about(
     });
     let unknown = trace.cpu.unknown() as f64 / 3_600_000.0;
     if unknown >= 0.05 {
-        notes.push(format!(
-            "the record has no data for {unknown:.1} h, which are left out."
-        ));
+        notes.push(format!("the record has no data for {unknown:.1} h, which are left out."));
     }
     let full = recorded::full_hours(points, trace.memory.is_some());
     if full >= 0.05 {
@@ -380,12 +347,7 @@ fn no_records_message(vms: &[String], timeframe: Timeframe) -> String {
 }
 
 fn point(point: &RrdPoint) -> Point {
-    Point {
-        time: point.time,
-        cpu: point.cores(),
-        max_cpu: point.maxcpu,
-        memory: point.mebibytes(),
-    }
+    Point { time: point.time, cpu: point.cores(), max_cpu: point.maxcpu, memory: point.mebibytes() }
 }
 
 /// The most vCPUs and memory that the VM had while it was recorded.
@@ -394,8 +356,5 @@ fn largest(record: &[RrdPoint]) -> (Cores, Mib) {
         record.iter().filter_map(values).fold(0.0, f64::max)
     };
     let memory = most(&|point| point.maxmem) / f64::from(1 << 20);
-    (
-        Cores::from_f64(most(&|point| point.maxcpu)),
-        Mib::from_f64(memory),
-    )
+    (Cores::from_f64(most(&|point| point.maxcpu)), Mib::from_f64(memory))
 }

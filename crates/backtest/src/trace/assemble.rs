@@ -26,11 +26,7 @@ pub(super) fn trace(
 ) -> Result<(Trace, Vec<String>), TraceError> {
     let options = collector.options;
     let mut notes: Vec<String> = collector.times.notes().collect();
-    notes.extend(
-        collector
-            .footer
-            .map(|place| format!("{place} has no time and is left out.")),
-    );
+    notes.extend(collector.footer.map(|place| format!("{place} has no time and is left out.")));
     let [cpu, memory, cpu_size, memory_size] = collector.series;
     let names = collector.names;
 
@@ -38,33 +34,20 @@ pub(super) fn trace(
         Some(cpu) => cpu,
         None if names.is_empty() => return Err(TraceError::Empty),
         None => {
-            return Err(TraceError::NoColumn {
-                resource: Resource::Cpu,
-                names,
-            });
+            return Err(TraceError::NoColumn { resource: Resource::Cpu, names });
         }
     };
     let memory = chosen(Resource::Memory, memory)?;
     if memory.is_none() && !options.omits_memory() {
         if options.memory_column.is_some() {
-            return Err(TraceError::NoColumn {
-                resource: Resource::Memory,
-                names,
-            });
+            return Err(TraceError::NoColumn { resource: Resource::Memory, names });
         }
         if names.len() > 1 {
             notes.push("found no column for memory; --memory-column selects one.".to_owned());
         }
     }
 
-    let cpu = Usage::new(
-        Resource::Cpu,
-        cpu,
-        cpu_size,
-        preamble.max_cores,
-        options,
-        &mut notes,
-    )?;
+    let cpu = Usage::new(Resource::Cpu, cpu, cpu_size, preamble.max_cores, options, &mut notes)?;
     let mut cpu = cpu.ok_or(TraceError::Empty)?;
     let mut memory = match memory {
         Some(memory) => Usage::new(
@@ -78,52 +61,29 @@ pub(super) fn trace(
         None => None,
     };
 
-    let step = options
-        .step
-        .map(|step| milliseconds(step).clamp(1, LONGEST_DAYS * DAY_MS + 1));
+    let step = options.step.map(|step| milliseconds(step).clamp(1, LONGEST_DAYS * DAY_MS + 1));
     let holds = step.is_none() && preamble.step.is_some();
-    if let Some(memory) = memory
-        .as_mut()
-        .filter(|memory| !holds && take_turns(&cpu.points, &memory.points))
+    if let Some(memory) =
+        memory.as_mut().filter(|memory| !holds && take_turns(&cpu.points, &memory.points))
     {
         cpu.points.retain(Point::is_known);
         memory.points.retain(Point::is_known);
     }
-    let first_known = |usage: &Usage| {
-        usage
-            .points
-            .iter()
-            .find(|point| point.is_known())
-            .map(|point| point.at)
-    };
-    let begin = memory
-        .iter()
-        .chain([&cpu])
-        .filter_map(first_known)
-        .min()
-        .unwrap_or(0);
-    let timing = Timing {
-        begin,
-        step: step.or(preamble.step),
-        holds,
-    };
+    let first_known =
+        |usage: &Usage| usage.points.iter().find(|point| point.is_known()).map(|point| point.at);
+    let begin = memory.iter().chain([&cpu]).filter_map(first_known).min().unwrap_or(0);
+    let timing = Timing { begin, step: step.or(preamble.step), holds };
     let trace = Trace {
         name: name.to_owned(),
         begin: Moment::from_millis(begin),
         max_cores: Cores::from_f64(cpu.ceiling),
         max_memory: memory.as_ref().map(|memory| Mib::from_f64(memory.ceiling)),
         cpu: cpu.demand(timing, &mut notes)?,
-        memory: memory
-            .map(|memory| memory.demand(timing, &mut notes))
-            .transpose()?,
+        memory: memory.map(|memory| memory.demand(timing, &mut notes)).transpose()?,
     };
     // CPU and memory often have the same note.
     let is_first = |(index, note): &(usize, &String)| !notes[..*index].contains(note);
-    let notes = notes
-        .iter()
-        .enumerate()
-        .filter(is_first)
-        .map(|(_, note)| note.clone());
+    let notes = notes.iter().enumerate().filter(is_first).map(|(_, note)| note.clone());
     Ok((trace, notes.collect()))
 }
 
@@ -198,36 +158,23 @@ impl Usage {
         }
         sort(&mut series, notes)?;
         let Some(first) = series.points.iter().copied().find(Point::is_known) else {
-            notes.push(format!(
-                "{column} has no values, so {} is left out.",
-                noun(resource)
-            ));
+            notes.push(format!("{column} has no values, so {} is left out.", noun(resource)));
             return Ok(None);
         };
-        let unclear = || TraceError::Unit {
-            resource,
-            column: series.name.clone(),
-        };
+        let unclear = || TraceError::Unit { resource, column: series.name.clone() };
         let first_unit = first.unit.or(series.unit).ok_or_else(unclear)?;
 
         let sizes = Sizes::new(resource, size);
-        let ceiling = asked_size
-            .or(stated)
-            .or(sizes.largest())
-            .ok_or(TraceError::Size(resource))?;
+        let ceiling =
+            asked_size.or(stated).or(sizes.largest()).ok_or(TraceError::Size(resource))?;
         let size_at = |at| sizes.at(at).or(stated).unwrap_or(ceiling);
         // The largest value as the file has it, and its amount.
         let mut peak = (first, 0.0);
         let mut exceeds_size = false;
         for point in series.points.iter_mut().filter(|point| point.is_known()) {
             // Zero is the same in every unit.
-            let unit = point
-                .unit
-                .or(series.unit)
-                .or((point.value == 0.0).then_some(first_unit));
-            let amount = unit
-                .ok_or_else(unclear)?
-                .convert(point.value, size_at(point.at));
+            let unit = point.unit.or(series.unit).or((point.value == 0.0).then_some(first_unit));
+            let amount = unit.ok_or_else(unclear)?.convert(point.value, size_at(point.at));
             if amount > peak.1 {
                 peak = (*point, amount);
             }
@@ -253,18 +200,11 @@ impl Usage {
                 Some(unit) if !unit.is_percentage() => "the units of its cells".to_owned(),
                 _ => first_unit.explained(),
             };
-            notes.push(format!(
-                "{} is read from {column}, in {unit}.",
-                noun(resource)
-            ));
+            notes.push(format!("{} is read from {column}, in {unit}.", noun(resource)));
         }
 
         series.points.shrink_to_fit();
-        let usage = Self {
-            resource,
-            points: series.points,
-            ceiling,
-        };
+        let usage = Self { resource, points: series.points, ceiling };
         usage.check_size(&column, peak, asked_unit.is_some(), notes)?;
         Ok(Some(usage))
     }
@@ -277,9 +217,7 @@ impl Usage {
         is_unit_asked: bool,
         notes: &mut Vec<String>,
     ) -> Result<(), TraceError> {
-        let Self {
-            resource, ceiling, ..
-        } = *self;
+        let Self { resource, ceiling, .. } = *self;
         let (option, most) = (word(resource), amount(resource, peak));
         if resource == Resource::Memory && peak < MEMORY.start().as_f64() && !is_unit_asked {
             notes.push(format!("{column} is at most {most}; if it has another unit, such as GiB, give --{option}-unit."));
@@ -287,34 +225,20 @@ impl Usage {
         if peak <= ceiling * TOLERATED {
             return Ok(());
         }
-        let mut excess = format!(
-            "{column} reaches {most}, above the ceiling of {}",
-            amount(resource, ceiling)
-        );
+        let mut excess =
+            format!("{column} reaches {most}, above the ceiling of {}", amount(resource, ceiling));
         let fits = |unit: &Unit| unit.convert(written.value, ceiling) <= ceiling * TOLERATED;
-        if let Some(unit) = Unit::all(resource)
-            .find(fits)
-            .filter(|_| written.unit.is_none())
-        {
+        if let Some(unit) = Unit::all(resource).find(fits).filter(|_| written.unit.is_none()) {
             excess += &format!("; if it is in {0}, give --{option}-unit {0}", unit.name());
         }
         let known = self.points.iter().filter(|point| point.is_known());
-        let far_above = known
-            .clone()
-            .filter(|point| point.value > ceiling * IMPLAUSIBLE)
-            .count();
+        let far_above = known.clone().filter(|point| point.value > ceiling * IMPLAUSIBLE).count();
         if peak > largest_guest(resource) * TOLERATED {
-            return Err(TraceError::AboveCeiling {
-                place: written.place,
-                excess,
-            });
+            return Err(TraceError::AboveCeiling { place: written.place, excess });
         }
         if 2 * far_above > known.count() && !is_unit_asked {
             excess += &format!("; if the unit is right, confirm it with --{option}-unit");
-            return Err(TraceError::AboveCeiling {
-                place: written.place,
-                excess,
-            });
+            return Err(TraceError::AboveCeiling { place: written.place, excess });
         }
         notes.push(excess + ".");
         Ok(())
@@ -340,12 +264,7 @@ impl Usage {
             values: Vec::with_capacity(capacity),
         };
         let mut held = 0;
-        for (index, point) in self
-            .points
-            .iter()
-            .enumerate()
-            .filter(|(_, point)| point.is_known())
-        {
+        for (index, point) in self.points.iter().enumerate().filter(|(_, point)| point.is_known()) {
             let lasts = match self.points.get(index + 1).map(|next| next.at - point.at) {
                 // Samples are not exactly one step apart.
                 Some(distance) if timing.holds || distance <= step + step / 2 => distance,
@@ -370,15 +289,8 @@ impl Usage {
             ));
         }
         let known: i64 = demand.pieces().map(|piece| piece.end - piece.start).sum();
-        let last = self
-            .points
-            .last()
-            .map_or(0, |point| point.at - timing.begin + step);
-        let before = self
-            .points
-            .first()
-            .map_or(0, |point| timing.begin - point.at)
-            .max(0);
+        let last = self.points.last().map_or(0, |point| point.at - timing.begin + step);
+        let before = self.points.first().map_or(0, |point| timing.begin - point.at).max(0);
         let unknown = before + last - known;
         if unknown >= step {
             notes.push(format!(
@@ -392,11 +304,8 @@ impl Usage {
 
     /// The median of the distances between the times.
     fn usual_distance(&self) -> Option<i64> {
-        let mut distances: Vec<i64> = self
-            .points
-            .windows(2)
-            .map(|pair| pair[1].at - pair[0].at)
-            .collect();
+        let mut distances: Vec<i64> =
+            self.points.windows(2).map(|pair| pair[1].at - pair[0].at).collect();
         let middle = distances.len().checked_sub(1)? / 2;
         Some(*distances.select_nth_unstable(middle).1)
     }
@@ -466,11 +375,7 @@ fn largest_guest(resource: Resource) -> f64 {
 /// `30.5 cores`, `8192 MiB`.
 fn amount(resource: Resource, value: f64) -> String {
     let rounded = (value * 100.0).round() / 100.0;
-    let number = if rounded < 1e15 {
-        rounded.to_string()
-    } else {
-        format!("{value:.1e}")
-    };
+    let number = if rounded < 1e15 { rounded.to_string() } else { format!("{value:.1e}") };
     match resource {
         Resource::Cpu => vm_autoscale_model::present::counted(number, "core"),
         Resource::Memory => format!("{number} MiB"),

@@ -54,11 +54,7 @@ impl Series {
             return when.earlier;
         };
         let is_falling = last.at < first.at || last.at > when.later;
-        let is_later = if is_falling {
-            when.later < last.at
-        } else {
-            when.earlier <= last.at
-        };
+        let is_later = if is_falling { when.later < last.at } else { when.earlier <= last.at };
         if is_later { when.later } else { when.earlier }
     }
 }
@@ -194,11 +190,8 @@ impl<'a> Collector<'a> {
         let Some(series) = &self.series[role.index()] else {
             return Ok(());
         };
-        let invalid = || TraceError::Number {
-            place,
-            column: series.name.clone(),
-            got: text.to_owned(),
-        };
+        let invalid =
+            || TraceError::Number { place, column: series.name.clone(), got: text.to_owned() };
         let is_small = match series.unit {
             Some(unit) => !unit.reaches_thousands(),
             None => resource == Resource::Cpu && !text.ends_with('m'),
@@ -206,10 +199,9 @@ impl<'a> Collector<'a> {
         let (value, unit) = match self.numbers.read(place, text, is_small) {
             Cell::Number(value, _) if value < -NOISE => return Err(invalid()),
             Cell::Number(value, "") => (value.max(0.0), None),
-            Cell::Number(value, unit) => (
-                value.max(0.0),
-                Some(Unit::named(resource, unit).ok_or_else(invalid)?),
-            ),
+            Cell::Number(value, unit) => {
+                (value.max(0.0), Some(Unit::named(resource, unit).ok_or_else(invalid)?))
+            }
             Cell::Missing => (f64::NAN, None),
             Cell::Undecided => return Ok(()),
             Cell::Invalid => return Err(invalid()),
@@ -241,12 +233,7 @@ impl<'a> Collector<'a> {
         if count == series.points.capacity() {
             series.points.reserve_exact(1024 + count / 16);
         }
-        series.points.push(Point {
-            at,
-            value,
-            unit,
-            place,
-        });
+        series.points.push(Point { at, value, unit, place });
         Ok(())
     }
 
@@ -257,10 +244,9 @@ impl<'a> Collector<'a> {
         }
         match self.guest.get_or_insert_with(|| name.to_owned()) {
             first if first.eq_ignore_ascii_case(name) => Ok(()),
-            first => Err(TraceError::SeveralGuests {
-                place,
-                names: [first.clone(), name.to_owned()],
-            }),
+            first => {
+                Err(TraceError::SeveralGuests { place, names: [first.clone(), name.to_owned()] })
+            }
         }
     }
 }
@@ -285,10 +271,7 @@ mod tests {
     fn the_values_of_all_columns_count_against_one_limit() {
         let options = Options::default();
         let read = |capacity| {
-            let mut collector = Collector {
-                capacity,
-                ..Collector::new(&options)
-            };
+            let mut collector = Collector { capacity, ..Collector::new(&options) };
             let text = "time_s,cpu_cores,memory_mib\n0,1,900\n60,1,900\n";
             crate::trace::collect(text, &mut collector)
         };

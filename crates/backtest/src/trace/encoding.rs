@@ -46,11 +46,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, TraceError> {
     if head(&text).any(|(_, line)| line.starts_with('│')) {
         text = replaced(text, "│", b'|');
     }
-    if text.trim_start().is_empty() {
-        Err(TraceError::EmptyFile)
-    } else {
-        Ok(text)
-    }
+    if text.trim_start().is_empty() { Err(TraceError::EmptyFile) } else { Ok(text) }
 }
 
 /// `text` with the ASCII character `to` for each `from`, in the same memory.

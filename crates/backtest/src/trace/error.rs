@@ -57,27 +57,16 @@ pub enum TraceError {
     #[error("the file has the error of a query instead of values: {}", sanitize(.0, 200))]
     FailedQuery(String),
     #[error("{place}: {key} must be {expected}, got {}", quoted(got))]
-    Preamble {
-        place: Place,
-        key: &'static str,
-        expected: String,
-        got: String,
-    },
+    Preamble { place: Place, key: &'static str, expected: String, got: String },
     #[error(
         "found no column of times; add a header such as \"time_s,cpu_cores,memory_mib\", or give the name or number of the \
          column with --time-column"
     )]
     NoTimeColumn,
     #[error("found no column for {}; choose one with --{}-column: {}", noun(*resource), word(*resource), listed(names))]
-    NoColumn {
-        resource: Resource,
-        names: Vec<String>,
-    },
+    NoColumn { resource: Resource, names: Vec<String> },
     #[error("several columns can be {}; choose one with --{}-column: {}", noun(*resource), word(*resource), listed(names))]
-    SeveralColumns {
-        resource: Resource,
-        names: Vec<String>,
-    },
+    SeveralColumns { resource: Resource, names: Vec<String> },
     #[error(
         "{place}: the file has the guests {}; a trace has one guest, so split the file",
         listed(names)
@@ -86,21 +75,9 @@ pub enum TraceError {
     #[error("{0}: a quote is not closed")]
     OpenQuote(Place),
     #[error("{place}: expected {expected} fields, got {got}")]
-    Fields {
-        place: Place,
-        expected: usize,
-        got: usize,
-    },
-    #[error(
-        "{place}: {} must be a number of 0 or more, got {}",
-        sanitize(column, 80),
-        quoted(got)
-    )]
-    Number {
-        place: Place,
-        column: String,
-        got: String,
-    },
+    Fields { place: Place, expected: usize, got: usize },
+    #[error("{place}: {} must be a number of 0 or more, got {}", sanitize(column, 80), quoted(got))]
+    Number { place: Place, column: String, got: String },
     #[error(
         "{place}: {} can have decimals or thousands; give --decimal-mark point or comma",
         quoted(got)
@@ -130,11 +107,7 @@ pub enum TraceError {
         "{second} has the time of {first}, but another value of {}; a trace has one guest, and its times must not be rounded",
         quoted(column)
     )]
-    SameTime {
-        first: Place,
-        second: Place,
-        column: String,
-    },
+    SameTime { first: Place, second: Place, column: String },
     #[error("the unit of {} is not clear; give --{}-unit: {}", quoted(column), word(*resource), Unit::names(*resource).join(", "))]
     Unit { resource: Resource, column: String },
     #[error("the file does not have the size of the guest; give {}", size_option(*.0))]

@@ -31,12 +31,7 @@ pub(super) fn matches(text: &str) -> bool {
 /// Passes the values in `text` to `collector`.
 pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceError> {
     collector.numbers.prefers_point = true;
-    let mut reader = Reader {
-        collector,
-        entries: 0,
-        keys: Vec::new(),
-        section: None,
-    };
+    let mut reader = Reader { collector, entries: 0, keys: Vec::new(), section: None };
     for document in serde_json::Deserializer::from_str(documents(text)).into_iter() {
         reader.read(document.map_err(invalid)?, 0)?;
     }
@@ -49,10 +44,7 @@ pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceErr
 
 /// `text` without the comments above it, and without the fence of a block of code.
 fn documents(mut text: &str) -> &str {
-    while ["#", "//", "```"]
-        .iter()
-        .any(|start| text.starts_with(start))
-    {
+    while ["#", "//", "```"].iter().any(|start| text.starts_with(start)) {
         text = text.split_once('\n').map_or("", |(_, rest)| rest);
     }
     text.trim_end().trim_end_matches("```")
@@ -112,20 +104,15 @@ impl Reader<'_, '_> {
             return Err(TraceError::RowTooLarge(place));
         }
         let parsed = serde_json::from_str(json.get());
-        Ok((
-            place,
-            parsed.map_err(|e| TraceError::Json(format!("{e} of {place}")))?,
-        ))
+        Ok((place, parsed.map_err(|e| TraceError::Json(format!("{e} of {place}")))?))
     }
 
     /// Reads a series of Prometheus. Its name is the one that Prometheus shows: `name{label="value"}`.
     fn read_series(&mut self, labels: &RawValue, values: &RawValue) -> Result<(), TraceError> {
         let (_, mut labels): (_, BTreeMap<String, String>) = self.entry(labels)?;
         let mut name = labels.remove("__name__").unwrap_or_default();
-        let labels: Vec<String> = labels
-            .iter()
-            .map(|(key, value)| format!("{key}={value:?}"))
-            .collect();
+        let labels: Vec<String> =
+            labels.iter().map(|(key, value)| format!("{key}={value:?}")).collect();
         if !labels.is_empty() || name.is_empty() {
             name += &format!("{{{}}}", labels.join(", "));
         }
@@ -159,10 +146,7 @@ impl Reader<'_, '_> {
             self.section = header.map(|header| Section::new(header, self.collector));
         }
         let section = self.section.as_ref().ok_or(TraceError::NoTimeColumn)?;
-        let cells = self
-            .keys
-            .iter()
-            .map(|key| object.get(key).map(|value| text(value)));
+        let cells = self.keys.iter().map(|key| object.get(key).map(|value| text(value)));
         let row: StringRecord = cells.map(Option::unwrap_or_default).collect();
         section.read(place, &row, self.collector)
     }

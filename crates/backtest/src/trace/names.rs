@@ -42,17 +42,8 @@ pub(super) enum Fit {
     Exact,
 }
 
-const TIME: [&str; 9] = [
-    "time",
-    "timestamp",
-    "datetime",
-    "date",
-    "clock",
-    "epoch",
-    "unixtime",
-    "ts",
-    "elapsed",
-];
+const TIME: [&str; 9] =
+    ["time", "timestamp", "datetime", "date", "clock", "epoch", "unixtime", "ts", "elapsed"];
 const ABOUT_TIME: [&str; 5] = ["stamp", "utc", "unix", "local", "in"];
 const CPU: [&str; 5] = ["cpu", "vcpu", "cores", "processor", "cpuutilization"];
 const MEMORY: [&str; 4] = ["memory", "mem", "ram", "kbmemused"];
@@ -119,18 +110,13 @@ pub(super) fn words(name: &str) -> Vec<String> {
             _ => spaced.extend(c.to_lowercase()),
         }
         // `MiB` and `vCPU` are one word each.
-        let word = spaced
-            .rsplit(|c: char| !c.is_alphabetic())
-            .next()
-            .map_or(0, str::len);
+        let word = spaced.rsplit(|c: char| !c.is_alphabetic()).next().map_or(0, str::len);
         if word > 2 && c.is_lowercase() && rest.peek().is_some_and(|next| next.is_uppercase()) {
             spaced.push(' ');
         }
     }
     // A program that splits names into words makes `Mi B` of `MiB`.
-    let spaced = format!("{spaced} ")
-        .replace("i b ", "ib ")
-        .replace("i b)", "ib)");
+    let spaced = format!("{spaced} ").replace("i b ", "ib ").replace("i b)", "ib)");
     let words = spaced.split(|c: char| !c.is_alphanumeric() && c != '%');
     let words = words.filter(|word| !word.bytes().all(|b| b.is_ascii_digit()));
     words.map(str::to_owned).collect()
@@ -156,10 +142,7 @@ pub(super) fn is_time(name: &str, options: &Options) -> bool {
 }
 
 pub(super) fn time_unit(name: &str) -> Option<TimeUnit> {
-    words(name)
-        .iter()
-        .rev()
-        .find_map(|word| TimeUnit::named(word))
+    words(name).iter().rev().find_map(|word| TimeUnit::named(word))
 }
 
 /// The unit in a name. A percentage goes first, as in `cores %`; otherwise the last unit counts.
@@ -167,10 +150,7 @@ pub(super) fn unit(resource: Resource, name: &str) -> Option<Unit> {
     let words = words(name);
     // A single letter counts only in brackets: it can be the name of a guest.
     let is_clear = |word: &&String| word.len() > 1 || *word == "%" || name.ends_with([')', ']']);
-    let units = words
-        .iter()
-        .filter(is_clear)
-        .filter_map(|word| Unit::named(resource, word));
+    let units = words.iter().filter(is_clear).filter_map(|word| Unit::named(resource, word));
     units.max_by_key(|unit| unit.is_percentage())
 }
 
@@ -189,9 +169,7 @@ pub(super) fn fit(name: &str, role: Role, options: &Options) -> Option<Fit> {
     };
     let words = words(name);
     // `system.cpu.util` is the key of Zabbix for all CPU usage.
-    let mut about = words
-        .iter()
-        .skip(usize::from(stem(name).starts_with("system.")));
+    let mut about = words.iter().skip(usize::from(stem(name).starts_with("system.")));
     let is_likely = words.iter().any(|word| nouns.contains(&word.as_str()))
         && !about.any(|word| NOT_USAGE.contains(&word.as_str()))
         && !name.contains("mode=");

@@ -25,26 +25,12 @@ pub(super) struct Numbers {
 }
 
 /// What tools and spreadsheets write for a missing value.
-const MISSING: [&str; 11] = [
-    "",
-    "-",
-    "--",
-    "nan",
-    "-nan",
-    "na",
-    "n/a",
-    "null",
-    "none",
-    "undefined",
-    "no data",
-];
+const MISSING: [&str; 11] =
+    ["", "-", "--", "nan", "-nan", "na", "n/a", "null", "none", "undefined", "no data"];
 
 impl Numbers {
     pub(super) fn new(mark: Option<DecimalMark>) -> Self {
-        Self {
-            mark,
-            ..Self::default()
-        }
+        Self { mark, ..Self::default() }
     }
 
     /// Parses `text`. If `is_small`, the number cannot reach 1000, so `1,234` has decimals.
@@ -59,9 +45,7 @@ impl Numbers {
         if text.starts_with('#') || MISSING.iter().any(|word| word.eq_ignore_ascii_case(text)) {
             return Cell::Missing;
         }
-        let end = text
-            .rfind(|c: char| c.is_ascii_digit())
-            .map_or(0, |at| at + 1);
+        let end = text.rfind(|c: char| c.is_ascii_digit()).map_or(0, |at| at + 1);
         let (number, unit) = text.split_at(end);
         let readings = [DecimalMark::Point, DecimalMark::Comma].map(|mark| parse(number, mark));
         let (value, shown) = match (readings, self.mark) {
@@ -80,8 +64,7 @@ impl Numbers {
             ([_, Some(comma)], Some(DecimalMark::Comma)) => (comma, None),
             (_, None) => {
                 self.prefers_point &= !number.contains(',');
-                self.undecided
-                    .get_or_insert_with(|| (place, text.to_owned()));
+                self.undecided.get_or_insert_with(|| (place, text.to_owned()));
                 return Cell::Undecided;
             }
         };

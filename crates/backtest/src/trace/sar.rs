@@ -33,9 +33,7 @@ fn is_banner(line: &str) -> bool {
 
 /// Whether `header` is one of `sadf -d`.
 pub(super) fn is_header(header: &Header) -> bool {
-    header
-        .names
-        .starts_with(&["hostname".to_owned(), "interval".to_owned()])
+    header.names.starts_with(&["hostname".to_owned(), "interval".to_owned()])
 }
 
 /// The column with the number of a CPU, which is not a usage.
@@ -57,13 +55,8 @@ pub(super) fn is_event(row: &StringRecord, collector: &mut Collector) -> bool {
 
 /// Stores the number in a text that ends with `(2 CPU)`.
 fn note_cpus(text: &str, collector: &mut Collector) {
-    let number = text
-        .trim_end()
-        .strip_suffix(" CPU)")
-        .and_then(|text| text.rsplit('(').next());
-    let cpus = number
-        .and_then(|number| number.parse::<u16>().ok())
-        .map(f64::from);
+    let number = text.trim_end().strip_suffix(" CPU)").and_then(|text| text.rsplit('(').next());
+    let cpus = number.and_then(|number| number.parse::<u16>().ok()).map(f64::from);
     if let Some(cpus) = cpus.filter(|cpus| (1.0..=CORES.end().as_f64()).contains(cpus)) {
         collector.cpus = Some(cpus);
     }
@@ -81,11 +74,7 @@ impl CpuColumns {
     pub(super) fn find(header: &Header, collector: &mut Collector) -> Option<Self> {
         let idle = header.find(&IDLE)?;
         collector.offer(BUSY);
-        let columns = [
-            Some(idle),
-            header.find(&["%iowait"]),
-            header.find(&["%steal"]),
-        ];
+        let columns = [Some(idle), header.find(&["%iowait"]), header.find(&["%steal"])];
         Some(Self {
             number: cpu_number_column(header),
             not_running: columns.into_iter().flatten().collect(),
@@ -99,8 +88,7 @@ impl CpuColumns {
 
     /// Whether `row` is about a single CPU and not about all.
     pub(super) fn is_of_one_cpu(&self, row: &StringRecord) -> bool {
-        self.number
-            .is_some_and(|column| cell(row, column).parse::<u32>().is_ok())
+        self.number.is_some_and(|column| cell(row, column).parse::<u32>().is_ok())
     }
 
     /// Passes the busy percentage in `row` to `collector`.
@@ -179,10 +167,8 @@ pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceErr
         let is_header = std::mem::take(&mut begins_report) || is_cpu || is_memory;
         if is_header {
             let time_column = collector.options.time_column.as_deref().unwrap_or("time");
-            let header = Header::new(
-                [time_column].iter().chain(values).copied(),
-                collector.options,
-            );
+            let header =
+                Header::new([time_column].iter().chain(values).copied(), collector.options);
             report = header
                 .filter(|_| is_cpu || is_memory)
                 .map(|header| (is_cpu, Section::new(header, collector)));
@@ -213,9 +199,7 @@ fn banner_day(
     collector: &mut Collector,
 ) -> Result<Option<Date>, TraceError> {
     let text = line.split_whitespace().nth(3).unwrap_or_default();
-    let written = Written::parse(text).ok_or_else(|| TraceError::Time {
-        place,
-        got: text.to_owned(),
-    })?;
+    let written =
+        Written::parse(text).ok_or_else(|| TraceError::Time { place, got: text.to_owned() })?;
     collector.times.day(place, text, &written)
 }

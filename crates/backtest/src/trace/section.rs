@@ -9,22 +9,16 @@ use super::names::{self, Role, is_among};
 use super::{Options, Place, TimeUnit, TraceError, sar};
 
 /// The columns that name a guest.
-const GUESTS: [&str; 7] = [
-    "host", "hostname", "instance", "server", "guest", "vm", "vmid",
-];
+const GUESTS: [&str; 7] = ["host", "hostname", "instance", "server", "guest", "vm", "vmid"];
 /// The columns that name the series of a row, from the most readable one.
-const SERIES: [&str; 7] = [
-    "__name__", "series", "metric", "item", "name", "key_", "itemid",
-];
+const SERIES: [&str; 7] = ["__name__", "series", "metric", "item", "name", "key_", "itemid"];
 /// The columns with the value of that series. The trends of Zabbix have means.
 const VALUES: [&str; 3] = ["value", "value_avg", "avg"];
 
 /// The text in a cell, without spaces and quotes around it; empty if the row is too short.
 pub(super) fn cell(row: &StringRecord, column: usize) -> &str {
     let text = row.get(column).unwrap_or_default().trim();
-    let unquoted = text
-        .strip_prefix('"')
-        .and_then(|text| text.strip_suffix('"'));
+    let unquoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
     unquoted.unwrap_or(text)
 }
 
@@ -50,25 +44,15 @@ impl Header {
         let times = (0..names.len()).filter(|column| names::is_time(&names[*column], options));
         // `time_s` goes before `time`, and `time` before `date`.
         let time = times.min_by_key(|column| {
-            (
-                names::time_unit(&names[*column]).is_none(),
-                Some(*column) == date,
-            )
+            (names::time_unit(&names[*column]).is_none(), Some(*column) == date)
         })?;
-        Some(Self {
-            date: date.filter(|date| *date != time),
-            names,
-            time,
-        })
+        Some(Self { date: date.filter(|date| *date != time), names, time })
     }
 
     /// Whether a name suggests values of CPU or memory.
     pub(super) fn has_usage(&self, options: &Options) -> bool {
-        let fits = |name: &String| {
-            Role::ALL
-                .iter()
-                .any(|role| names::fit(name, *role, options).is_some())
-        };
+        let fits =
+            |name: &String| Role::ALL.iter().any(|role| names::fit(name, *role, options).is_some());
         self.names.iter().any(fits)
     }
 
@@ -116,11 +100,7 @@ impl Section {
                 (Values::Rows { series, value }, series.max(value))
             }
             _ => {
-                let skipped = [
-                    Some(header.time),
-                    header.date,
-                    sar::cpu_number_column(&header),
-                ];
+                let skipped = [Some(header.time), header.date, sar::cpu_number_column(&header)];
                 let offered = header
                     .names
                     .iter()
@@ -139,10 +119,7 @@ impl Section {
         Self {
             time_unit: names::time_unit(&header.names[header.time]),
             guest: header.find(&GUESTS),
-            needed: last
-                .max(header.time)
-                .max(sar.as_ref().map_or(0, sar::CpuColumns::last))
-                + 1,
+            needed: last.max(header.time).max(sar.as_ref().map_or(0, sar::CpuColumns::last)) + 1,
             header,
             values,
             sar,
@@ -169,11 +146,7 @@ impl Section {
         if row.len() < self.needed
             || (expected..row.len()).any(|column| !cell(row, column).is_empty())
         {
-            return Err(TraceError::Fields {
-                place,
-                expected,
-                got: row.len(),
-            });
+            return Err(TraceError::Fields { place, expected, got: row.len() });
         }
         let joined;
         let mut time = cell(row, self.header.time);
@@ -211,8 +184,6 @@ impl Section {
 
 /// Whether an option names the column of values itself, and not a series in it.
 fn selects_value(options: &Options) -> bool {
-    let mut asked = [&options.cpu_column, &options.memory_column]
-        .into_iter()
-        .flatten();
+    let mut asked = [&options.cpu_column, &options.memory_column].into_iter().flatten();
     asked.any(|name| is_among(name, &VALUES))
 }

@@ -19,11 +19,7 @@ pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceErr
     let start = Start::find(text, options).ok_or(TraceError::NoTimeColumn)?;
     collector.numbers.prefers_point = start.separator == b',';
     let mut rows = Rows::new(text, start.offset, start.separator);
-    let mut table = Table {
-        header: start.numbered,
-        section: None,
-        footer: None,
-    };
+    let mut table = Table { header: start.numbered, section: None, footer: None };
     let mut row = StringRecord::new();
     // `sadf` writes a restart before the header.
     for (_, line) in encoding::head(&text[..start.offset]) {
@@ -69,20 +65,10 @@ impl Start {
                 // A title can look like a header: `Date;2026-12-31`, `CPU over time`, `# time, CPU and memory`.
                 let is_like_title =
                     separator == b' ' || line.starts_with('#') && !sar::is_header(&header);
-                let doubt = (
-                    is_like_title,
-                    !header.has_usage(options) && !sar::is_header(&header),
-                );
+                let doubt = (is_like_title, !header.has_usage(options) && !sar::is_header(&header));
                 if best.as_ref().is_none_or(|(least, _)| doubt < *least) {
                     let numbered = is_numbered.then_some(header);
-                    best = Some((
-                        doubt,
-                        Self {
-                            offset,
-                            separator,
-                            numbered,
-                        },
-                    ));
+                    best = Some((doubt, Self { offset, separator, numbered }));
                 }
                 if doubt == (false, false) {
                     return best.map(|(_, start)| start);
@@ -165,18 +151,13 @@ impl Table {
             || !row.as_slice().contains(char::is_alphanumeric) && self.header.is_none()
         {
             // An empty row, or a rule between rows.
-        } else if let Some(header) = self
-            .header
-            .as_mut()
-            .filter(|_| !row.as_slice().contains(is_digit))
+        } else if let Some(header) =
+            self.header.as_mut().filter(|_| !row.as_slice().contains(is_digit))
         {
             add_units(header, row);
         } else if self.header.is_some() && row.len() > 1 {
             // The row has values, and must not vanish like a title.
-            self.section = self
-                .header
-                .take()
-                .map(|header| Section::new(header, collector));
+            self.section = self.header.take().map(|header| Section::new(header, collector));
             self.footer = Some((place, time.to_owned()));
         } else {
             self.footer.get_or_insert_with(|| (place, time.to_owned()));
@@ -186,11 +167,7 @@ impl Table {
 
     fn end_section(&mut self, collector: &mut Collector) {
         let footer = self.footer.take().map(|(place, _)| place);
-        if self
-            .section
-            .take()
-            .is_some_and(|section| section.has_values())
-        {
+        if self.section.take().is_some_and(|section| section.has_values()) {
             collector.footer = collector.footer.or(footer);
         }
     }
@@ -204,9 +181,7 @@ fn add_units(header: &mut Header, row: &StringRecord) {
         let is_unit = if column == header.time {
             TimeUnit::named(&word).is_some()
         } else {
-            Resource::ALL
-                .iter()
-                .any(|resource| Unit::named(*resource, unit).is_some())
+            Resource::ALL.iter().any(|resource| Unit::named(*resource, unit).is_some())
         };
         if is_unit && !names::words(name).contains(&word) {
             *name = format!("{name} ({unit})");
@@ -227,10 +202,7 @@ impl<'a> Rows<'a> {
     fn new(text: &'a str, offset: usize, separator: u8) -> Self {
         let (before, text) = text.split_at(offset);
         let mut builder = ReaderBuilder::new();
-        builder
-            .delimiter(separator)
-            .has_headers(false)
-            .flexible(true);
+        builder.delimiter(separator).has_headers(false).flexible(true);
         Self {
             text,
             reader: builder.from_reader(text.as_bytes().take(0)),

@@ -17,19 +17,12 @@ macro_rules! sample {
 }
 
 fn utc() -> Options {
-    Options {
-        time_zone: Some(TimeZone::UTC),
-        ..Options::default()
-    }
+    Options { time_zone: Some(TimeZone::UTC), ..Options::default() }
 }
 
 /// The options for a guest with 4 cores and 8 GiB.
 fn sized() -> Options {
-    Options {
-        max_cores: Some(Cores::whole(4)),
-        max_memory: Some(Mib::gib(8)),
-        ..utc()
-    }
+    Options { max_cores: Some(Cores::whole(4)), max_memory: Some(Mib::gib(8)), ..utc() }
 }
 
 fn in_units(cpu: &str, memory: &str) -> Options {
@@ -49,30 +42,20 @@ fn read(text: &str, options: &Options) -> (Trace, Vec<String>) {
 }
 
 fn fault(text: &str, options: &Options) -> String {
-    Trace::read("web", text.as_bytes(), options)
-        .unwrap_err()
-        .to_string()
+    Trace::read("web", text.as_bytes(), options).unwrap_err().to_string()
 }
 
 /// The start and the end in seconds, and the need.
 fn pieces(demand: &Demand) -> Vec<(i64, i64, f64)> {
-    let piece = |piece: Piece| {
-        (
-            piece.start / 1000,
-            piece.end / 1000,
-            (piece.value * 1e6).round() / 1e6,
-        )
-    };
+    let piece =
+        |piece: Piece| (piece.start / 1000, piece.end / 1000, (piece.value * 1e6).round() / 1e6);
     demand.pieces().map(piece).collect()
 }
 
 #[test]
 fn a_trace_is_read_as_it_is_written_and_needs_no_note() {
     let (trace, notes) = read(OWN, &Options::default());
-    assert_eq!(
-        (trace.max_cores, trace.max_memory),
-        (Cores::whole(16), Some(Mib(32768)))
-    );
+    assert_eq!((trace.max_cores, trace.max_memory), (Cores::whole(16), Some(Mib(32768))));
     assert_eq!(pieces(&trace.cpu), [(0, 60, 0.988), (60, 120, 2.370)]);
     assert_eq!(trace.memory.unwrap().peak(), 29309.0);
     assert_eq!(notes, [""; 0]);
@@ -80,14 +63,9 @@ fn a_trace_is_read_as_it_is_written_and_needs_no_note() {
 
 #[test]
 fn memory_may_be_absent() {
-    let (trace, notes) = read(
-        "# step_s=300 max_cores=2\r\ntime_s,cpu_cores\r\n0,0.5\r\n\r\n",
-        &utc(),
-    );
-    assert_eq!(
-        (trace.max_memory, trace.memory, notes.len()),
-        (None, None, 0)
-    );
+    let (trace, notes) =
+        read("# step_s=300 max_cores=2\r\ntime_s,cpu_cores\r\n0,0.5\r\n\r\n", &utc());
+    assert_eq!((trace.max_memory, trace.memory, notes.len()), (None, None, 0));
     assert_eq!(trace.cpu.end(), 300_000);
 }
 
@@ -120,23 +98,16 @@ fn the_forms_of_spreadsheets_give_the_same_trace() {
         "time_s,cpu_cores,memory_mib\n0 s,988m,27346 MiB\n1 min,2.370 cores,29309Mi\n",
         "time_s,cpu_cores,memory_mib\n0,0.988,27346\ntime_s,cpu_cores,memory_mib\n0,0.988,27346\n60,2.370,29309\n",
     ];
-    let files = tables
-        .map(|table| format!("{preamble}\n{table}"))
-        .into_iter()
-        .chain([
-            format!("\u{feff}{OWN}"),
-            format!("sep=,\n{preamble},,\n{table}"),
-            format!("\"{preamble}\",\"\",\"\"\n{table}"),
-            format!("```csv\n{OWN}```\n"),
-            OWN.replace('\n', "\r"),
-            OWN.to_uppercase(),
-        ]);
+    let files = tables.map(|table| format!("{preamble}\n{table}")).into_iter().chain([
+        format!("\u{feff}{OWN}"),
+        format!("sep=,\n{preamble},,\n{table}"),
+        format!("\"{preamble}\",\"\",\"\"\n{table}"),
+        format!("```csv\n{OWN}```\n"),
+        OWN.replace('\n', "\r"),
+        OWN.to_uppercase(),
+    ]);
     for file in files {
-        assert_eq!(
-            read(&file, &Options::default()),
-            read(OWN, &Options::default()),
-            "{file}"
-        );
+        assert_eq!(read(&file, &Options::default()), read(OWN, &Options::default()), "{file}");
     }
 }
 
@@ -145,20 +116,14 @@ fn the_encodings_of_windows_give_the_same_trace() {
     let text = OWN.replace("27346", "27\u{a0}346");
     let marked = format!("\u{feff}{text}");
     for bytes in [
-        marked
-            .encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect::<Vec<u8>>(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         marked.into_bytes(),
     ] {
         assert_eq!(Trace::read("web", bytes, &utc()), Ok(read(OWN, &utc())));
     }
     let latin_1 = Vec::from_iter(text.chars().map(|c| c as u8));
-    assert_eq!(
-        Trace::read("web", latin_1, &utc()),
-        Err(TraceError::NotText)
-    );
+    assert_eq!(Trace::read("web", latin_1, &utc()), Err(TraceError::NotText));
 }
 
 #[test]
@@ -174,10 +139,7 @@ fn the_exports_of_other_tools_give_the_same_need_and_keep_their_interruption() {
         memory_column: name("2"),
         ..in_units("cores", "GiB")
     };
-    let memory_only = Options {
-        max_cores: None,
-        ..sized()
-    };
+    let memory_only = Options { max_cores: None, ..sized() };
     let unformatted = "\"Time\",\"cpu_cores\",\"memory_bytes\"\n1798722000000,1,536870912\n1798722060000,2,2147483648\n1798722180000,0.5,1610612736\n";
     let series_as_rows = "Series;Time;Value\ncpu %;2026-12-31T14:00:00+01:00;25\ncpu %;2026-12-31T14:01:00+01:00;50\n\
         cpu %;2026-12-31T14:02:00+01:00;null\ncpu %;2026-12-31T14:03:00+01:00;12.5\nRAM GiB;2026-12-31T13:00:00Z;0.5\n\
@@ -196,23 +158,11 @@ fn the_exports_of_other_tools_give_the_same_need_and_keep_their_interruption() {
         ("rrddata of the API", &enveloped, utc()),
         ("rrddata as a table", drawn, utc()),
         ("Zabbix API", sample!("zabbix-api"), by_item),
-        (
-            "Zabbix export",
-            sample!("zabbix-export"),
-            in_units("percent", "bytes"),
-        ),
-        (
-            "Zabbix text",
-            sample!("zabbix-text"),
-            in_units("percent", "bytes"),
-        ),
+        ("Zabbix export", sample!("zabbix-export"), in_units("percent", "bytes")),
+        ("Zabbix text", sample!("zabbix-text"), in_units("percent", "bytes")),
         ("sar", sample!("sar"), memory_only.clone()),
         ("sadf", sample!("sadf"), memory_only),
-        (
-            "no header",
-            "1798722000,0.5,1\n1798722060,2,2\n1798722180,1.5,0.5\n",
-            by_number,
-        ),
+        ("no header", "1798722000,0.5,1\n1798722060,2,2\n1798722180,1.5,0.5\n", by_number),
     ] {
         let (trace, notes) = read(text, &options);
         assert_eq!(trace.begin, Moment::from_millis(NOON_S * 1000), "{tool}");
@@ -221,11 +171,7 @@ fn the_exports_of_other_tools_give_the_same_need_and_keep_their_interruption() {
             (Cores::whole(4), Some(Mib::gib(8))),
             "{tool}"
         );
-        assert_eq!(
-            pieces(&trace.cpu),
-            [(0, 60, 1.0), (60, 120, 2.0), (180, 240, 0.5)],
-            "{tool}"
-        );
+        assert_eq!(pieces(&trace.cpu), [(0, 60, 1.0), (60, 120, 2.0), (180, 240, 0.5)], "{tool}");
         assert_eq!(
             pieces(&trace.memory.unwrap()),
             [(0, 60, 512.0), (60, 120, 2048.0), (180, 240, 1536.0)],
@@ -240,10 +186,7 @@ fn the_exports_of_other_tools_give_the_same_need_and_keep_their_interruption() {
 fn in_the_own_form_a_value_lasts_until_the_next_line_unless_a_step_is_given() {
     let text = "# step_s=60 max_cores=2\ntime_s,cpu_cores\n120,1\n600,2\n87000,1\n";
     let (trace, notes) = read(text, &utc());
-    assert_eq!(
-        pieces(&trace.cpu),
-        [(0, 480, 1.0), (480, 86_880, 2.0), (86_880, 86_940, 1.0)]
-    );
+    assert_eq!(pieces(&trace.cpu), [(0, 480, 1.0), (480, 86_880, 2.0), (86_880, 86_940, 1.0)]);
     assert_eq!(
         notes,
         [
@@ -252,18 +195,13 @@ fn in_the_own_form_a_value_lasts_until_the_next_line_unless_a_step_is_given() {
     );
     let step = Some(Duration::from_secs(60));
     let (trace, _) = read(text, &Options { step, ..utc() });
-    assert_eq!(
-        pieces(&trace.cpu),
-        [(0, 60, 1.0), (480, 540, 2.0), (86_880, 86_940, 1.0)]
-    );
+    assert_eq!(pieces(&trace.cpu), [(0, 60, 1.0), (480, 540, 2.0), (86_880, 86_940, 1.0)]);
 }
 
 #[test]
 fn an_empty_cell_is_neither_zero_nor_the_value_before() {
-    let (trace, notes) = read(
-        &format!("{FOUR_CORES}0,1,\n60,,900\n120,n/a,900\n180,2,800\n"),
-        &utc(),
-    );
+    let (trace, notes) =
+        read(&format!("{FOUR_CORES}0,1,\n60,,900\n120,n/a,900\n180,2,800\n"), &utc());
     assert_eq!(pieces(&trace.cpu), [(0, 60, 1.0), (180, 240, 2.0)]);
     assert_eq!(
         pieces(&trace.memory.unwrap()),
@@ -282,22 +220,13 @@ fn an_empty_cell_is_neither_zero_nor_the_value_before() {
 fn series_with_different_times_in_one_table_have_no_interruptions() {
     let text = "time_s,cpu_cores,memory_mib\n0,1,\n7,,900\n61,2,\n67,,800\n120,3,\n";
     let (trace, _) = read(text, &sized());
-    assert_eq!(
-        pieces(&trace.cpu),
-        [(0, 61, 1.0), (61, 120, 2.0), (120, 179, 3.0)]
-    );
-    assert_eq!(
-        pieces(&trace.memory.unwrap()),
-        [(7, 67, 900.0), (67, 127, 800.0)]
-    );
+    assert_eq!(pieces(&trace.cpu), [(0, 61, 1.0), (61, 120, 2.0), (120, 179, 3.0)]);
+    assert_eq!(pieces(&trace.memory.unwrap()), [(7, 67, 900.0), (67, 127, 800.0)]);
 }
 
 #[test]
 fn a_percentage_is_of_the_recorded_size_also_under_another_ceiling() {
-    let options = Options {
-        max_cores: Some(Cores::whole(16)),
-        ..sized()
-    };
+    let options = Options { max_cores: Some(Cores::whole(16)), ..sized() };
     for text in [sample!("sar"), sample!("rrddata")] {
         let (trace, _) = read(text, &options);
         assert_eq!((trace.max_cores, trace.cpu.peak()), (Cores::whole(16), 2.0));
@@ -307,26 +236,11 @@ fn a_percentage_is_of_the_recorded_size_also_under_another_ceiling() {
 #[test]
 fn a_part_of_a_name_selects_one_guest_among_several() {
     let text = "Time,web CPU %,web memory %,db CPU %,db memory %\n1798722000,25,25,50,75\n1798722060,25,25,50,75\n";
-    let (trace, _) = read(
-        text,
-        &Options {
-            cpu_column: name("db"),
-            memory_column: name("db"),
-            ..sized()
-        },
-    );
-    assert_eq!(
-        (trace.cpu.peak(), trace.memory.unwrap().peak()),
-        (2.0, 6144.0)
-    );
-    let (trace, _) = read(
-        text,
-        &Options {
-            cpu_column: name("web"),
-            memory_column: name("none"),
-            ..sized()
-        },
-    );
+    let (trace, _) =
+        read(text, &Options { cpu_column: name("db"), memory_column: name("db"), ..sized() });
+    assert_eq!((trace.cpu.peak(), trace.memory.unwrap().peak()), (2.0, 6144.0));
+    let (trace, _) =
+        read(text, &Options { cpu_column: name("web"), memory_column: name("none"), ..sized() });
     assert_eq!((trace.cpu.peak(), trace.memory), (1.0, None));
 }
 
@@ -358,19 +272,10 @@ fn the_usual_notations_of_a_time_give_the_same_moment() {
         assert_eq!(begin(time, &utc()), NOON_S * 1000, "{time}");
     }
     let time_unit = Some(TimeUnit::Spreadsheet);
-    assert_eq!(
-        begin("46387,5416667", &Options { time_unit, ..utc() }),
-        NOON_S * 1000
-    );
+    assert_eq!(begin("46387,5416667", &Options { time_unit, ..utc() }), NOON_S * 1000);
     let date_order = Some(DateOrder::Mdy);
     assert_eq!(
-        begin(
-            "01/02/2027 12:00 AM",
-            &Options {
-                date_order,
-                ..utc()
-            }
-        ),
+        begin("01/02/2027 12:00 AM", &Options { date_order, ..utc() }),
         (NOON_S + 35 * 3600) * 1000
     );
 }
@@ -379,17 +284,11 @@ fn the_usual_notations_of_a_time_give_the_same_moment() {
 fn a_later_row_shows_how_an_earlier_number_or_date_is_meant() {
     let text = "time;cpu_cores;memory_mib\n12/01/2027 23:59;1;3.000\n13/01/2027 00:00;1,5;3.000\n";
     let (trace, _) = read(text, &sized());
-    assert_eq!(
-        pieces(&trace.memory.unwrap()),
-        [(0, 60, 3000.0), (60, 120, 3000.0)]
-    );
+    assert_eq!(pieces(&trace.memory.unwrap()), [(0, 60, 3000.0), (60, 120, 3000.0)]);
     let decimal_mark = Some(DecimalMark::Comma);
     let (trace, _) = read(
         "time_s;cpu_cores;memory_gib\n0;1;3,125\n60;1;3,125\n",
-        &Options {
-            decimal_mark,
-            ..sized()
-        },
+        &Options { decimal_mark, ..sized() },
     );
     assert_eq!(trace.memory.unwrap().peak(), 3200.0);
 }
@@ -397,19 +296,12 @@ fn a_later_row_shows_how_an_earlier_number_or_date_is_meant() {
 #[test]
 fn the_hour_that_the_clocks_repeat_is_read_twice_in_either_direction() {
     let time_zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").ok();
-    let options = Options {
-        time_zone,
-        ..sized()
-    };
+    let options = Options { time_zone, ..sized() };
     let times = ["01:30", "02:00", "02:30", "02:00", "02:30", "03:00"];
-    let mut rows: Vec<_> = times
-        .iter()
-        .zip(1..)
-        .map(|(time, n)| format!("2026-10-25 {time},0.{n}\n"))
-        .collect();
-    let expected: Vec<_> = (0..6)
-        .map(|n| (n * 1800, (n + 1) * 1800, (n + 1) as f64 / 10.0))
-        .collect();
+    let mut rows: Vec<_> =
+        times.iter().zip(1..).map(|(time, n)| format!("2026-10-25 {time},0.{n}\n")).collect();
+    let expected: Vec<_> =
+        (0..6).map(|n| (n * 1800, (n + 1) * 1800, (n + 1) as f64 / 10.0)).collect();
     for _ in 0..2 {
         let (trace, _) = read(&format!("time,cpu_cores\n{}", rows.concat()), &options);
         assert_eq!(pieces(&trace.cpu), expected);
@@ -424,22 +316,10 @@ fn the_reports_of_sar_continue_after_midnight_and_after_a_restart() {
         11:40:00 PM CPU %user %idle\n11:50:00 PM all 50,00 50,00\n12:00:00 AM all 25,00 75,00\nAverage: all 37,50 62,50\n\n\
         12:25:00 AM LINUX RESTART\t(4 CPU)\n\n12:30:00 AM CPU %user %idle\n12:40:00 AM all 75,00 25,00\n\n\
         11:40:00 PM kbmemused\n11:50:00 PM 512.0M\n12:00:00 AM 1.5G\n";
-    let (trace, _) = read(
-        text,
-        &Options {
-            max_cores: None,
-            ..sized()
-        },
-    );
+    let (trace, _) = read(text, &Options { max_cores: None, ..sized() });
     assert_eq!(trace.max_cores, Cores::whole(4));
-    assert_eq!(
-        pieces(&trace.cpu),
-        [(0, 600, 1.0), (600, 1200, 0.5), (3000, 3600, 3.0)]
-    );
-    assert_eq!(
-        pieces(&trace.memory.unwrap()),
-        [(0, 600, 512.0), (600, 1200, 1536.0)]
-    );
+    assert_eq!(pieces(&trace.cpu), [(0, 600, 1.0), (600, 1200, 0.5), (3000, 3600, 3.0)]);
+    assert_eq!(pieces(&trace.memory.unwrap()), [(0, 600, 512.0), (600, 1200, 1536.0)]);
 }
 
 #[test]
@@ -452,21 +332,9 @@ fn a_doubt_about_the_values_has_a_note() {
         own("0,1,900\n120,1,900\n60,1,900\n"),
         own("0,1,900\nTotal,1,900\n"),
         own("1798722000000,1,900\n"),
-        read(
-            &format!("{FOUR_CORES}0,30.5,900\n"),
-            &in_units("cores", "MiB"),
-        )
-        .1
-        .join(" | "),
-        read(&OWN.replace(",memory_mib", ",memroy_mib"), &utc())
-            .1
-            .join(" | "),
-        read(
-            &sample!("rrddata").replace("2147483648", "9147483648"),
-            &utc(),
-        )
-        .1[1]
-            .clone(),
+        read(&format!("{FOUR_CORES}0,30.5,900\n"), &in_units("cores", "MiB")).1.join(" | "),
+        read(&OWN.replace(",memory_mib", ",memroy_mib"), &utc()).1.join(" | "),
+        read(&sample!("rrddata").replace("2147483648", "9147483648"), &utc()).1[1].clone(),
     ];
     insta::assert_snapshot!("doubts", notes.join("\n"));
 }
@@ -476,16 +344,10 @@ fn a_trace_may_have_1100_days_and_no_more() {
     let until =
         |seconds: i64| Trace::parse("web", &format!("{FOUR_CORES}0,1,900\n{seconds},1,900\n"));
     assert_eq!(until(1100 * 86_400 - 60).unwrap().cpu.end(), 1100 * DAY_MS);
-    assert_eq!(
-        until(1100 * 86_400 - 59),
-        Err(TraceError::TooLong(Place::Line(4)))
-    );
+    assert_eq!(until(1100 * 86_400 - 59), Err(TraceError::TooLong(Place::Line(4))));
     // The rest of the file is not read.
     let mixed = format!("{FOUR_CORES}0,1,900\n1790000000,2,900\nmuch,more,text\n1,x,y\n");
-    assert_eq!(
-        Trace::parse("web", &mixed),
-        Err(TraceError::TooLong(Place::Line(4)))
-    );
+    assert_eq!(Trace::parse("web", &mixed), Err(TraceError::TooLong(Place::Line(4))));
 }
 
 #[test]
@@ -543,13 +405,7 @@ fn every_fault_names_its_place_and_what_to_do() {
         export("time_s,cpu_cores,cpu_cores\n0,1,2\n"),
         export("time_s,web,db\n0,1,2\n"),
         export("time_s,host,cpu_cores\n0,web,1\n7,db,2\n"),
-        fault(
-            OWN,
-            &Options {
-                memory_column: name("ram"),
-                ..utc()
-            },
-        ),
+        fault(OWN, &Options { memory_column: name("ram"), ..utc() }),
         export(sample!("zabbix-api")),
         export(&sample!("prometheus")[..150]),
         export(&sample!("rrddata").replace("\"0.125\"", "true")),

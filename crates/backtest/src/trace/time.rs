@@ -10,9 +10,8 @@ use super::{DateOrder, Options, Place, TimeUnit, TraceError};
 /// The limit of times in milliseconds, about the year 9900, so that sums cannot overflow.
 const LATEST_MS: f64 = 2.5e14;
 
-const MONTHS: [&str; 12] = [
-    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
-];
+const MONTHS: [&str; 12] =
+    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 /// A time in milliseconds. A local time has two in the hour that is repeated when the clocks are set back.
@@ -24,10 +23,7 @@ pub(super) struct When {
 
 impl When {
     fn exactly(at: i64) -> Self {
-        Self {
-            earlier: at,
-            later: at,
-        }
+        Self { earlier: at, later: at }
     }
 }
 
@@ -65,15 +61,9 @@ impl<'a> Times<'a> {
         named: Option<TimeUnit>,
         numbers: &mut Numbers,
     ) -> Result<Option<When>, TraceError> {
-        let invalid = || TraceError::Time {
-            place,
-            got: text.to_owned(),
-        };
-        let cell = if text.contains(':') {
-            Cell::Invalid
-        } else {
-            numbers.read(place, text, false)
-        };
+        let invalid = || TraceError::Time { place, got: text.to_owned() };
+        let cell =
+            if text.contains(':') { Cell::Invalid } else { numbers.read(place, text, false) };
         let (value, unit) = match cell {
             Cell::Number(value, "") => (value, self.unit(place, text, value, named)?),
             Cell::Number(value, unit) => (value, TimeUnit::named(unit).ok_or_else(invalid)?),
@@ -90,8 +80,7 @@ impl<'a> Times<'a> {
             return Ok(Some(When::exactly(at as i64)));
         }
         let at = Timestamp::from_millisecond(at as i64).map_err(|_| invalid())?;
-        self.instant(place, text, Offset::UTC.to_datetime(at), None)
-            .map(Some)
+        self.instant(place, text, Offset::UTC.to_datetime(at), None).map(Some)
     }
 
     /// The unit of all numbers, from the first one.
@@ -107,10 +96,9 @@ impl<'a> Times<'a> {
         }
         let guessed =
             TimeUnit::of_epoch(value).filter(|_| named.is_none_or(|unit| unit == TimeUnit::S));
-        let unit = guessed.or(named).ok_or_else(|| TraceError::TimeUnit {
-            place,
-            got: text.to_owned(),
-        })?;
+        let unit = guessed
+            .or(named)
+            .ok_or_else(|| TraceError::TimeUnit { place, got: text.to_owned() })?;
         self.guessed_unit = guessed.filter(|unit| *unit != TimeUnit::S);
         Ok(*self.unit.insert(unit))
     }
@@ -124,8 +112,7 @@ impl<'a> Times<'a> {
         let Some(date) = self.day(place, text, written)? else {
             return Ok(None);
         };
-        self.instant(place, text, date.to_datetime(written.time), written.offset)
-            .map(Some)
+        self.instant(place, text, date.to_datetime(written.time), written.offset).map(Some)
     }
 
     /// The day of `written`; `None` if the order of day and month is not known yet.
@@ -147,15 +134,11 @@ impl<'a> Times<'a> {
                 date
             }
             (Some(_), Some(_), None) => {
-                self.undecided
-                    .get_or_insert_with(|| (place, text.to_owned()));
+                self.undecided.get_or_insert_with(|| (place, text.to_owned()));
                 return Ok(None);
             }
         };
-        date.map(Some).ok_or_else(|| TraceError::Time {
-            place,
-            got: text.to_owned(),
-        })
+        date.map(Some).ok_or_else(|| TraceError::Time { place, got: text.to_owned() })
     }
 
     /// The time `local` with this offset, or else in the zone of the file.
@@ -167,19 +150,10 @@ impl<'a> Times<'a> {
         offset: Option<Offset>,
     ) -> Result<When, TraceError> {
         let got = || text.to_owned();
-        let own = || {
-            self.options
-                .time_zone
-                .clone()
-                .unwrap_or_else(TimeZone::system)
-        };
+        let own = || self.options.time_zone.clone().unwrap_or_else(TimeZone::system);
         let offsets = match offset {
             Some(offset) => AmbiguousOffset::Unambiguous { offset },
-            None => self
-                .zone
-                .get_or_insert_with(own)
-                .to_ambiguous_timestamp(local)
-                .offset(),
+            None => self.zone.get_or_insert_with(own).to_ambiguous_timestamp(local).offset(),
         };
         let at = |offset: Offset| match offset.to_timestamp(local) {
             Ok(at) => Ok(at.as_millisecond()),
@@ -187,10 +161,9 @@ impl<'a> Times<'a> {
         };
         match offsets {
             AmbiguousOffset::Unambiguous { offset } => at(offset).map(When::exactly),
-            AmbiguousOffset::Fold { before, after } => Ok(When {
-                earlier: at(before)?,
-                later: at(after)?,
-            }),
+            AmbiguousOffset::Fold { before, after } => {
+                Ok(When { earlier: at(before)?, later: at(after)? })
+            }
             AmbiguousOffset::Gap { .. } => Err(TraceError::SkippedTime { place, got: got() }),
         }
     }
@@ -203,10 +176,7 @@ impl<'a> Times<'a> {
     pub(super) fn settled(self) -> Result<Self, TraceError> {
         match (self.order, self.undecided) {
             (None, Some((place, got))) => Err(TraceError::DateOrder { place, got }),
-            (order, _) => Ok(Self {
-                order,
-                ..Self::new(self.options)
-            }),
+            (order, _) => Ok(Self { order, ..Self::new(self.options) }),
         }
     }
 
@@ -215,10 +185,7 @@ impl<'a> Times<'a> {
         let unit = self
             .guessed_unit
             .map(|unit| format!("the times are read as {} since 1970.", unit.plural()));
-        let zone = self
-            .zone
-            .as_ref()
-            .filter(|_| self.options.time_zone.is_none());
+        let zone = self.zone.as_ref().filter(|_| self.options.time_zone.is_none());
         let zone = zone.map(|zone| {
             let name = zone.iana_name().unwrap_or("local time");
             format!("the times have no zone and are read as {name}; --time-zone gives another.")
@@ -252,9 +219,8 @@ impl Written {
             .unwrap_or(before);
 
         let (mut numbers, mut month, mut half) = (Vec::with_capacity(3), None, None);
-        let words = [before, after]
-            .into_iter()
-            .flat_map(|part| part.split(|c: char| !c.is_alphanumeric()));
+        let words =
+            [before, after].into_iter().flat_map(|part| part.split(|c: char| !c.is_alphanumeric()));
         for word in words.filter(|word| !word.is_empty()) {
             let among = |names: &[&str]| names.iter().position(|name| word.starts_with(name));
             match word {
@@ -294,12 +260,7 @@ impl Written {
             "" => Time::midnight(),
             clock => time_of_day(clock, half)?,
         };
-        Some(Self {
-            dmy,
-            mdy,
-            time,
-            offset,
-        })
+        Some(Self { dmy, mdy, time, offset })
     }
 }
 

@@ -21,12 +21,7 @@ const fn define(
     resource: Option<Resource>,
     factor: f64,
 ) -> Definition {
-    Definition {
-        name,
-        spellings,
-        resource,
-        factor,
-    }
+    Definition { name, spellings, resource, factor }
 }
 
 const CPU: Option<Resource> = Some(Resource::Cpu);
@@ -138,9 +133,7 @@ impl TimeUnit {
     /// The unit in which `value` is a time between 2001 and 2100, counted from 1970.
     pub(super) fn of_epoch(value: f64) -> Option<Self> {
         let fits = |unit: &Self| (1e12..4.1e12).contains(&unit.milliseconds(value));
-        [Self::S, Self::Ms, Self::Us, Self::Ns]
-            .into_iter()
-            .find(fits)
+        [Self::S, Self::Ms, Self::Us, Self::Ns].into_iter().find(fits)
     }
 
     pub(super) fn milliseconds(self, value: f64) -> f64 {

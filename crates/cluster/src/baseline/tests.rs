@@ -10,9 +10,7 @@ fn settings(text: &str) -> ConfiguredOptions {
 
 fn set(options: &[(&'static str, &str)]) -> Vec<(&'static str, String)> {
     let options = options.iter();
-    options
-        .map(|(name, value)| (*name, (*value).to_owned()))
-        .collect()
+    options.map(|(name, value)| (*name, (*value).to_owned())).collect()
 }
 
 /// A VM with 2 vCPUs to which the agent gives 6.
@@ -30,17 +28,10 @@ fn edited(baseline: &Baseline, text: &str) -> Vec<(SizeOption, SizeValue)> {
 #[test]
 fn a_value_within_an_open_change_is_the_agents_own() {
     let baseline = growing();
-    for (text, own) in [
-        ("vcpus: 2\n", true),
-        ("vcpus: 4\n", true),
-        ("vcpus: 6\n", true),
-    ] {
+    for (text, own) in [("vcpus: 2\n", true), ("vcpus: 4\n", true), ("vcpus: 6\n", true)] {
         assert_eq!(edited(&baseline, text).is_empty(), own, "{text}");
     }
-    assert_eq!(
-        edited(&baseline, "vcpus: 7\n"),
-        [(SizeOption::Vcpus, Some(7))]
-    );
+    assert_eq!(edited(&baseline, "vcpus: 7\n"), [(SizeOption::Vcpus, Some(7))]);
     assert_eq!(edited(&baseline, ""), [(SizeOption::Vcpus, None)]);
     assert!(!baseline.is_settled(&settings("vcpus: 6\n")), "it is open");
 }
@@ -59,10 +50,7 @@ fn only_vcpus_and_dimms_pass_through_other_values_during_a_change() {
         (Lxc, Cpulimit, [1000, 1500, 2000], true),
     ] {
         let with = |value| {
-            let mut is = ConfiguredOptions {
-                kind,
-                ..settings("")
-            };
+            let mut is = ConfiguredOptions { kind, ..settings("") };
             is.set(option, Some(value));
             is
         };
@@ -90,17 +78,10 @@ fn a_value_that_a_person_sets_right_after_a_change_is_not_the_agents() {
     let mut baseline = Baseline::new(settings("balloon: 1024\n"));
     let took = set(&[("shares", "0"), ("balloon", "3072")]);
     baseline.record_intent(&settings("balloon: 1024\n"), &took, NOW);
-    let change = change(
-        Method::Balloon,
-        Amount::Memory(Mib(1024)),
-        Amount::Memory(Mib(3072)),
-    );
+    let change = change(Method::Balloon, Amount::Memory(Mib(1024)), Amount::Memory(Mib(3072)));
     let person = "balloon: 2048\nshares: 0\n";
     baseline.note_change(&change, NOW, None);
-    assert_eq!(
-        edited(&baseline, person),
-        [(SizeOption::Balloon, Some(2048))]
-    );
+    assert_eq!(edited(&baseline, person), [(SizeOption::Balloon, Some(2048))]);
     for ours in ["balloon: 3072\nshares: 0\n", "balloon: 1024\n"] {
         assert_eq!(edited(&baseline, ours), [], "{ours}");
     }
@@ -127,10 +108,7 @@ fn after_a_change_only_the_resulting_value_counts_as_set_by_the_agent() {
     baseline.accept_configuration(&is, &[], NOW);
     assert!(baseline.is_settled(&is));
     assert_eq!(baseline.own.vcpus, Some(2));
-    assert_eq!(
-        edited(&baseline, "vcpus: 4\n"),
-        [(SizeOption::Vcpus, Some(4))]
-    );
+    assert_eq!(edited(&baseline, "vcpus: 4\n"), [(SizeOption::Vcpus, Some(4))]);
 }
 
 #[test]
@@ -144,10 +122,7 @@ fn a_manual_edit_becomes_the_configured_setting_and_the_rest_of_the_baseline_sta
     let edits = baseline.edits(&is, false);
     assert_eq!(edits.len(), 1);
     baseline.accept_configuration(&is, &edits, NOW);
-    assert_eq!(
-        baseline.own,
-        settings("balloon: 1024\nshares: 500\nvcpus: 2\n")
-    );
+    assert_eq!(baseline.own, settings("balloon: 1024\nshares: 500\nvcpus: 2\n"));
     assert!(baseline.is_settled(&is));
 }
 
@@ -177,10 +152,7 @@ fn a_snapshot_or_a_backup_brings_values_of_the_agent_back() {
     baseline.record_intent(&settings("vcpus: 6\n"), &set(&[("vcpus", "3")]), NOW);
     baseline.accept_configuration(&settings("vcpus: 3\n"), &[], NOW);
     let back = |text| baseline.edits(&settings(text), true).len();
-    assert_eq!(
-        (back("vcpus: 5\n"), back("vcpus: 2\n"), back("vcpus: 8\n")),
-        (0, 0, 1)
-    );
+    assert_eq!((back("vcpus: 5\n"), back("vcpus: 2\n"), back("vcpus: 8\n")), (0, 0, 1));
     assert_eq!(baseline.edits(&settings("vcpus: 5\n"), false).len(), 1);
 }
 
@@ -188,15 +160,8 @@ fn a_snapshot_or_a_backup_brings_values_of_the_agent_back() {
 fn a_change_that_only_waits_for_a_power_cycle_is_found() {
     let baseline = growing();
     let is = settings("vcpus: 2\n");
-    assert_eq!(
-        baseline.left_pending(&is, &settings("vcpus: 6\n")),
-        [SizeOption::Vcpus]
-    );
-    assert_eq!(
-        baseline.left_pending(&is, &settings("vcpus: 8\n")),
-        [],
-        "a person's"
-    );
+    assert_eq!(baseline.left_pending(&is, &settings("vcpus: 6\n")), [SizeOption::Vcpus]);
+    assert_eq!(baseline.left_pending(&is, &settings("vcpus: 8\n")), [], "a person's");
     assert_eq!(baseline.left_pending(&is, &is), []);
 }
 
@@ -239,8 +204,7 @@ impl Turns {
         self.is.memory = Mib(memory);
         self.baseline.forget_old_values(self.now);
         let edits = self.baseline.edits(&self.is, false);
-        self.baseline
-            .accept_configuration(&self.is, &edits, self.now);
+        self.baseline.accept_configuration(&self.is, &edits, self.now);
         assert!(self.baseline.is_settled(&self.is));
         (self.baseline.own.memory.0, edits[0].was_agents)
     }

@@ -73,9 +73,7 @@ fn a_value_that_the_agent_left_pending_stays_the_agents_during_other_changes() {
     let text = |vcpus: &str| format!("cores: 8\nvcpus: {vcpus}\n");
     let mut facts = changed(text, "vcpus", "4", &[]);
     let own = facts.baseline.own;
-    facts
-        .baseline
-        .record_intent(&own, &[("vcpus", "2".to_owned())], NOW);
+    facts.baseline.record_intent(&own, &[("vcpus", "2".to_owned())], NOW);
     let interrupted = text("4") + "\n[PENDING]\nvcpus: 2\n";
     assert_eq!(facts.accept(&interrupted, NOW), []);
     assert_eq!(facts.left_pending(&interrupted), [SizeOption::Vcpus]);

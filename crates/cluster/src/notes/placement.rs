@@ -109,10 +109,7 @@ fn ends_with_block(mapping: &[Event<'_>]) -> bool {
         Event::Scalar { style, .. } => Some(*style),
         _ => None,
     });
-    matches!(
-        style,
-        Some(ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. })
-    )
+    matches!(style, Some(ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. }))
 }
 
 /// The content of `notes`, if they are a YAML mapping. Aliases are not expanded, so the size is bounded by that of the notes.
@@ -120,15 +117,10 @@ fn yaml_mapping(notes: &str) -> Option<Vec<Event<'_>>> {
     let events = Parser::new_from_str(notes).map(|step| step.map(|(event, _)| event));
     let events: Vec<Event<'_>> = events.collect::<Result<_, _>>().ok()?;
     let is_frame = |event: &&Event<'_>| {
-        matches!(
-            event,
-            Event::StreamStart { .. } | Event::DocumentStart { .. }
-        )
+        matches!(event, Event::StreamStart { .. } | Event::DocumentStart { .. })
     };
-    let is_mapping = matches!(
-        events.iter().find(|event| !is_frame(event)),
-        Some(Event::MappingStart { .. })
-    );
+    let is_mapping =
+        matches!(events.iter().find(|event| !is_frame(event)), Some(Event::MappingStart { .. }));
     is_mapping.then_some(events)
 }
 

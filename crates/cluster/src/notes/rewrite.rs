@@ -67,12 +67,7 @@ impl Rewrite {
             GuestKind::Lxc => container_path(node, vm),
         };
         let node = node.clone();
-        Ok(Some(Self {
-            before,
-            after,
-            path,
-            node,
-        }))
+        Ok(Some(Self { before, after, path, node }))
     }
 
     /// Stores the intent to raise `memory` of the container `vm` to `size`, and returns the change that writes it together with
@@ -93,9 +88,7 @@ impl Rewrite {
             return Ok(None);
         }
         if !is_verbatim(&before) {
-            return Err(Denied::State(
-                "the configuration is not valid UTF-8".to_owned().into(),
-            ));
+            return Err(Denied::State("the configuration is not valid UTF-8".to_owned().into()));
         }
         let read_facts = || VmFacts::find(files, node, vm, &before);
         let Some(mut facts) = read_facts()? else {

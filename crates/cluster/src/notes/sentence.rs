@@ -61,14 +61,9 @@ mod tests {
 
     #[test]
     fn the_file_comes_back_in_each_order_of_the_two_lines() {
-        for notes in [
-            "",
-            "#Web\n",
-            "#\n#Web\n#\n",
-            "#owner%3A Ana\n",
-            "#text%3A |\n#  a block\n",
-            "#[1]\n",
-        ] {
+        for notes in
+            ["", "#Web\n", "#\n#Web\n#\n", "#owner%3A Ana\n", "#text%3A |\n#  a block\n", "#[1]\n"]
+        {
             let text = format!("{notes}cores: 8\n");
             for both in [
                 with_line(&with(&text, Some(HIDDEN)), Some(LINE)),

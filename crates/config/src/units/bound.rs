@@ -5,10 +5,7 @@ use vm_autoscale_model::{Bound, Percentage};
 
 impl<T: Scalar> Scalar for Bound<T> {
     fn expected() -> String {
-        format!(
-            "a percentage of the configured size such as 150%, or {}",
-            T::expected()
-        )
+        format!("a percentage of the configured size such as 150%, or {}", T::expected())
     }
 
     fn form() -> ValueForm {
@@ -23,20 +20,12 @@ impl<T: Scalar> Scalar for Bound<T> {
             // A smaller number is no usual percentage.
             let may_lack_sign = text.parse::<u32>().is_ok_and(|number| number >= 25);
             let with_percentage = |hint: String| {
-                if may_lack_sign {
-                    format!("{hint}, or {text}% for a percentage")
-                } else {
-                    hint
-                }
+                if may_lack_sign { format!("{hint}, or {text}% for a percentage") } else { hint }
             };
-            return T::read(text)
-                .map(Self::Size)
-                .map_err(|hint| hint.map(with_percentage));
+            return T::read(text).map(Self::Size).map_err(|hint| hint.map(with_percentage));
         }
         let percentage = Percentage::try_from(text.to_owned());
-        percentage
-            .map(Self::Percentage)
-            .map_err(|why| Some(why.to_owned()))
+        percentage.map(Self::Percentage).map_err(|why| Some(why.to_owned()))
     }
 
     fn show(&self) -> String {

@@ -18,9 +18,9 @@ impl Scalar for Option<u32> {
         }
         match u32::read(text) {
             Ok(most @ 2..=MOST_CHANGES) => Ok(Some(most)),
-            Ok(0 | 1) => Err(Some(
-                "write at least 2: growing and shrinking again are 2 changes".to_owned(),
-            )),
+            Ok(0 | 1) => {
+                Err(Some("write at least 2: growing and shrinking again are 2 changes".to_owned()))
+            }
             Ok(_) => Err(Some(format!("write {UNLIMITED}"))),
             Err(_) => Err(suggest_unlimited(text)),
         }

@@ -21,11 +21,7 @@ fn read<T: Scalar + Copy + PartialOrd>(
     let Some((least, most)) = text.split_once("..") else {
         // A single size is invalid. The hint suggests a range from the smallest permitted size to that size.
         let most = T::read(text)?;
-        return Err(Some(format!(
-            "write {}..{}",
-            bounds.start().show(),
-            most.show()
-        )));
+        return Err(Some(format!("write {}..{}", bounds.start().show(), most.show())));
     };
     let (least, most) = (T::read(least.trim())?, T::read(most.trim())?);
     if least > most {

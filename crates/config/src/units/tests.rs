@@ -25,10 +25,7 @@ fn a_size_may_have_a_fraction_or_a_space_as_long_as_it_is_whole_mebibytes() {
     assert_eq!(Mib::read("1.5GiB"), Ok(Mib(1536)));
     assert_eq!(Mib::read("4 GiB"), Ok(Mib::gib(4)));
     assert_eq!(Mib::read("2048KiB"), Ok(Mib(2)));
-    assert_eq!(
-        hint::<Mib>("0.1GiB"),
-        "sizes must be whole mebibytes: write 103MiB"
-    );
+    assert_eq!(hint::<Mib>("0.1GiB"), "sizes must be whole mebibytes: write 103MiB");
 }
 
 #[test]
@@ -42,9 +39,7 @@ fn sizes_are_read_as_proxmox_writes_them() {
 fn a_size_without_a_clear_unit_is_refused_with_the_remedy() {
     assert_eq!(hint::<Mib>("4"), "write 4GiB");
     assert_eq!(hint::<Mib>("64"), "write 64MiB or 64GiB");
-    for bad in [
-        "", "GiB", "-4GiB", "4..5GiB", "1e3MiB", "infGiB", "4GiBs", "٤GiB",
-    ] {
+    for bad in ["", "GiB", "-4GiB", "4..5GiB", "1e3MiB", "infGiB", "4GiBs", "٤GiB"] {
         assert_eq!(Mib::read(bad), Err(None), "{bad:?}");
     }
 }
@@ -53,15 +48,7 @@ fn a_size_without_a_clear_unit_is_refused_with_the_remedy() {
 fn a_duration_without_a_unit_is_refused() {
     assert_eq!(hint::<Duration>("300"), "write 300s or 300m");
     assert_eq!(hint::<Duration>("1d"), "write 24h");
-    for bad in [
-        "",
-        "s",
-        "-5s",
-        "5x",
-        "5s ago",
-        "PT5S",
-        "99999999999999999999s",
-    ] {
+    for bad in ["", "s", "-5s", "5x", "5s ago", "PT5S", "99999999999999999999s"] {
         assert_eq!(Duration::read(bad), Err(None), "{bad:?}");
     }
 }
@@ -84,10 +71,7 @@ fn a_rate_is_a_percentage_or_unlimited() {
     assert_eq!(Option::<Percent>::read("50%"), Ok(half));
     assert_eq!(half.show(), "50%");
     assert_eq!(hint::<Option<Percent>>("50"), "write 50%");
-    assert_eq!(
-        hint::<Option<Percent>>("unlimted"),
-        "did you mean unlimited?"
-    );
+    assert_eq!(hint::<Option<Percent>>("unlimted"), "did you mean unlimited?");
     for bad in ["0%", "-5%", "150%", "none", ""] {
         assert_eq!(Option::<Percent>::read(bad), Err(None), "{bad:?}");
     }
@@ -95,12 +79,7 @@ fn a_rate_is_a_percentage_or_unlimited() {
 
 #[test]
 fn a_boolean_has_any_letter_case() {
-    for (text, value) in [
-        ("True", true),
-        ("TRUE", true),
-        ("FALSE", false),
-        ("false", false),
-    ] {
+    for (text, value) in [("True", true), ("TRUE", true), ("FALSE", false), ("false", false)] {
         assert_eq!(bool::read(text), Ok(value), "{text}");
     }
     assert_eq!(hint::<bool>("Yes"), "write true");

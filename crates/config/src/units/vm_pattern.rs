@@ -54,32 +54,12 @@ mod tests {
 
     #[test]
     fn each_form_reads_back_as_it_is_shown_and_others_are_refused() {
-        for text in [
-            "101",
-            "200-299",
-            "pool:prod/web",
-            "name:web-*",
-            "tag:legacy",
-        ] {
-            assert_eq!(
-                VmPattern::read(text).map(|read| read.show()),
-                Ok(text.to_owned())
-            );
+        for text in ["101", "200-299", "pool:prod/web", "name:web-*", "tag:legacy"] {
+            assert_eq!(VmPattern::read(text).map(|read| read.show()), Ok(text.to_owned()));
         }
-        for text in [
-            "99",
-            "web-1",
-            "pool:",
-            "pools:x",
-            "tag:a b",
-            "101-",
-            "name:a\u{1b}[2J",
-        ] {
+        for text in ["99", "web-1", "pool:", "pools:x", "tag:a b", "101-", "name:a\u{1b}[2J"] {
             assert!(VmPattern::read(text).is_err(), "{text}");
         }
-        assert_eq!(
-            VmPattern::read("300-200"),
-            Err(Some("write 200-300".to_owned()))
-        );
+        assert_eq!(VmPattern::read("300-200"), Err(Some("write 200-300".to_owned())));
     }
 }

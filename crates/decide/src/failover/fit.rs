@@ -57,23 +57,14 @@ impl<'a> Footprint<'a> {
 
     /// The footprint of an arrival whose hookscript frees its memory first.
     pub(super) fn after_making_room(self) -> Self {
-        Self {
-            boot: Boot::MakesRoom,
-            ..self
-        }
+        Self { boot: Boot::MakesRoom, ..self }
     }
 
     fn new(guest: &'a GuestFacts, size: Mib, boot: Boot, has_agent: bool) -> Self {
         // A container occupies only what it uses, and the node can drop its page cache.
         let at_peak = sufficient(guest).filter(|_| guest.kind == GuestKind::Lxc);
         let size = at_peak.map_or(size, |peak| peak.min(size)) + overhead(guest);
-        let in_full = Self {
-            guest,
-            size,
-            least: size,
-            boot,
-            has_agent,
-        };
+        let in_full = Self { guest, size, least: size, boot, has_agent };
         let with_ballooning = in_full.with_ballooning().filter(|_| guest.managed);
         with_ballooning.unwrap_or(in_full)
     }
@@ -83,10 +74,7 @@ impl<'a> Footprint<'a> {
         // Windows takes all its memory back at each reboot.
         let stays_reclaimed = self.has_agent && !matches!(self.guest.boot, Boot::Sudden(_));
         let least = self.guest.least.filter(|_| stays_reclaimed)? + overhead(self.guest);
-        Some(Self {
-            least: least.min(self.size),
-            ..self
-        })
+        Some(Self { least: least.min(self.size), ..self })
     }
 
     /// The footprint after one `rightsize`; `None` if that would not reduce it.
@@ -163,16 +151,9 @@ pub(super) struct Fit {
 pub(super) fn fit(capacity: Mib, residents: &[Footprint<'_>], arrivals: &[Footprint<'_>]) -> Fit {
     let all = || residents.iter().chain(arrivals);
     if all().map(|footprint| footprint.most()).sum::<Mib>() <= capacity {
-        return Fit {
-            answer: FailoverAnswer::Yes,
-            lacks: Mib::ZERO,
-            is_too_fast: false,
-        };
+        return Fit { answer: FailoverAnswer::Yes, lacks: Mib::ZERO, is_too_fast: false };
     }
-    let in_the_end = all()
-        .map(|footprint| footprint.least)
-        .sum::<Mib>()
-        .saturating_sub(capacity);
+    let in_the_end = all().map(|footprint| footprint.least).sum::<Mib>().saturating_sub(capacity);
     let lacks = match in_the_end {
         Mib::ZERO => lack_during_boots(capacity, residents, arrivals),
         lacks => lacks,
@@ -200,11 +181,7 @@ fn lack_during_boots(
     // On an overcommitted node, some memory has been reclaimed already.
     let left = size.min(capacity).saturating_sub(least).as_f64()
         / size.saturating_sub(least).as_f64().max(1.0);
-    let starts = || {
-        arrivals
-            .iter()
-            .zip((0..).map(|place: u32| f64::from(place) * BETWEEN_STARTS))
-    };
+    let starts = || arrivals.iter().zip((0..).map(|place: u32| f64::from(place) * BETWEEN_STARTS));
     // The agent does not know that more guests will come, so it reclaims nothing while those that have started fit.
     let mut started = 0.0;
     let first_to_lack = starts().find(|(it, _)| {
@@ -221,9 +198,7 @@ fn lack_during_boots(
     };
     let taken = |second: f64| -> f64 { starts().map(|(it, at)| it.taken(second - at)).sum() };
     // The deficit peaks when an arrival slows down, or when the first balloon moves.
-    let seconds = starts()
-        .map(|(it, at)| at + it.turns())
-        .chain([balloons_move]);
+    let seconds = starts().map(|(it, at)| at + it.turns()).chain([balloons_move]);
     let leads = seconds.map(|second| taken(second) - free - freed(second));
     Mib::from_f64(leads.fold(0.0, f64::max))
 }
@@ -247,16 +222,8 @@ pub(super) fn advise(
     let mut steps = Vec::new();
     for (place, footprint) in all.iter().enumerate() {
         let mut footprint = *footprint;
-        if let Some(new) = footprint
-            .with_ballooning()
-            .filter(|new| new.least < footprint.least)
-        {
-            steps.push((
-                Measure::OptIn,
-                footprint.least.saturating_sub(new.least),
-                place,
-                new,
-            ));
+        if let Some(new) = footprint.with_ballooning().filter(|new| new.least < footprint.least) {
+            steps.push((Measure::OptIn, footprint.least.saturating_sub(new.least), place, new));
             footprint = new;
         }
         if let Some(new) = footprint.made_smaller() {

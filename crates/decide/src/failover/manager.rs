@@ -31,11 +31,7 @@ struct Candidate {
 impl Candidate {
     fn with(mut self, usage: Usage) -> Self {
         self.guests += 1;
-        self.used[0] += if usage.cores == 0.0 {
-            self.whole[0]
-        } else {
-            usage.cores
-        };
+        self.used[0] += if usage.cores == 0.0 { self.whole[0] } else { usage.cores };
         self.used[1] += usage.memory.as_f64();
         self
     }
@@ -68,10 +64,8 @@ impl<'c, 'a> Manager<'c, 'a> {
                 used: [0.0; 2],
                 whole: size.map_or([1.0; 2], |size| [size.cpus.into(), size.memory.as_f64()]),
             };
-            let failed = cluster
-                .idle
-                .iter()
-                .filter(|(it, at)| *at == node && it.state() == HaState::Error);
+            let failed =
+                cluster.idle.iter().filter(|(it, at)| *at == node && it.state() == HaState::Error);
             let guests = cluster.guests[node].iter().chain(failed.map(|(it, _)| it));
             let guests = guests.filter(|guest| counted == Counted::AllGuests || guest.ha.is_some());
             let mut candidate = guests.fold(empty, |sum, guest| sum.with(guest.scheduled));
@@ -81,17 +75,11 @@ impl<'c, 'a> Manager<'c, 'a> {
             candidate
         };
         // Without the size of each node, the manager falls back to `basic`.
-        let knows_sizes = cluster
-            .survivors(lost)
-            .all(|node| facts.nodes[node].size.is_some());
+        let knows_sizes = cluster.survivors(lost).all(|node| facts.nodes[node].size.is_some());
         let candidates = Vec::from_iter(cluster.survivors(lost).map(candidate));
         Self {
             cluster,
-            scheduler: if knows_sizes {
-                facts.scheduler
-            } else {
-                Scheduler::Basic
-            },
+            scheduler: if knows_sizes { facts.scheduler } else { Scheduler::Basic },
             before: candidates.clone(),
             candidates,
             recovered: BTreeMap::new(),
@@ -109,32 +97,17 @@ impl<'c, 'a> Manager<'c, 'a> {
         let (mut usage, is_dynamic) = (guest.scheduled, self.scheduler == Scheduler::Dynamic);
         // `dynamic` reads the status of a container, which has the CPUs of its old node if it has no limit.
         if is_dynamic && usage.cores == 0.0 {
-            usage.cores = self.cluster.facts.nodes[from]
-                .size
-                .map_or(0.0, |size| size.cpus.into());
+            usage.cores = self.cluster.facts.nodes[from].size.map_or(0.0, |size| size.cpus.into());
         }
         let mut allowed = self.allowed(rules);
         allowed.retain(|place| !tried.contains(&self.candidates[*place].node));
-        let peers = |place: &usize| {
-            rules
-                .together
-                .iter()
-                .filter(|vm| self.is_on(vm, *place))
-                .count()
-        };
-        let with_peers = allowed
-            .iter()
-            .copied()
-            .rev()
-            .max_by_key(peers)
-            .filter(|place| peers(place) > 0);
+        let peers =
+            |place: &usize| rules.together.iter().filter(|vm| self.is_on(vm, *place)).count();
+        let with_peers =
+            allowed.iter().copied().rev().max_by_key(peers).filter(|place| peers(place) > 0);
         let scores = self.scores(usage);
         let better = |a: usize, b: usize| {
-            if scores[b] > scores[a] + ROUNDING {
-                b
-            } else {
-                a
-            }
+            if scores[b] > scores[a] + ROUNDING { b } else { a }
         };
         let best = with_peers.or(allowed.into_iter().reduce(better))?;
         // For `dynamic`, a guest that is asked to stop is part of the measured load (Usage.pm: add_service_usage).
@@ -147,8 +120,7 @@ impl<'c, 'a> Manager<'c, 'a> {
 
     /// In the next round, a stopped guest counts nowhere, and one that has moved on counts only on its last node.
     pub(super) fn end_round(&mut self) {
-        self.recovered
-            .retain(|_, (.., state)| *state == HaState::Started);
+        self.recovered.retain(|_, (.., state)| *state == HaState::Started);
         self.candidates.clone_from(&self.before);
         for &(place, usage, _) in self.recovered.values() {
             self.candidates[place] = self.candidates[place].with(usage);
@@ -189,10 +161,7 @@ impl<'c, 'a> Manager<'c, 'a> {
             let [cpu, memory] = [0, 1].map(|resource| {
                 let squares =
                     squares[resource] - before[resource].powi(2) + after[resource].powi(2);
-                [
-                    (squares / count).sqrt(),
-                    highest[resource].max(after[resource]),
-                ]
+                [(squares / count).sqrt(), highest[resource].max(after[resource])]
             });
             [cpu[0], cpu[1], memory[0], memory[1]].map(|load| 1.0 + load)
         };
@@ -207,16 +176,12 @@ pub(super) fn rebalancing(cluster: &Cluster<'_>, lost: usize) -> Option<(Vec<VmI
     let manager = Manager::new(cluster, lost, Counted::AllGuests);
     let nodes = &manager.candidates;
     let loads = Vec::from_iter(nodes.iter().map(|node| node.loads().iter().sum::<f64>()));
-    let (sum, squares): (f64, f64) = (
-        loads.iter().sum(),
-        loads.iter().map(|load| load * load).sum(),
-    );
+    let (sum, squares): (f64, f64) =
+        (loads.iter().sum(), loads.iter().map(|load| load * load).sum());
     // The coefficient of variation, relative to its maximum (proxmox-resource-scheduling: calculate_node_imbalance).
     let count = nodes.len() as f64;
     let imbalance = |sum: f64, squares: f64| {
-        ((count * squares / (sum * sum) - 1.0) / (count - 1.0))
-            .max(0.0)
-            .sqrt()
+        ((count * squares / (sum * sum) - 1.0) / (count - 1.0)).max(0.0).sqrt()
     };
     if manager.scheduler != Scheduler::Static || imbalance(sum, squares) <= threshold {
         return None;
@@ -224,14 +189,9 @@ pub(super) fn rebalancing(cluster: &Cluster<'_>, lost: usize) -> Option<(Vec<VmI
     let (mut lowest, mut best) = (imbalance(sum, squares) * (1.0 - MARGIN), None);
     for (from, source) in nodes.iter().enumerate() {
         let guests = &cluster.guests[source.node];
-        for (guest, rules) in guests
-            .iter()
-            .filter_map(|guest| Some((guest, guest.ha.as_ref()?)))
-        {
-            let peers = rules
-                .together
-                .iter()
-                .filter_map(|vm| guests.iter().find(|guest| guest.id == *vm));
+        for (guest, rules) in guests.iter().filter_map(|guest| Some((guest, guest.ha.as_ref()?))) {
+            let peers =
+                rules.together.iter().filter_map(|vm| guests.iter().find(|guest| guest.id == *vm));
             let bundle = Vec::from_iter(peers.chain([guest]));
             let load_on = |place: usize| -> f64 {
                 let [cpus, memory] = nodes[place].whole;
@@ -248,10 +208,7 @@ pub(super) fn rebalancing(cluster: &Cluster<'_>, lost: usize) -> Option<(Vec<VmI
                 let after = imbalance(sum - less + more, squares + change);
                 if after < lowest - ROUNDING {
                     lowest = after;
-                    best = Some((
-                        bundle.iter().map(|guest| guest.id).collect(),
-                        nodes[to].node,
-                    ));
+                    best = Some((bundle.iter().map(|guest| guest.id).collect(), nodes[to].node));
                 }
             }
         }
@@ -265,11 +222,7 @@ fn topsis(rows: &[[f64; 4]]) -> Vec<f64> {
     let columns = [0, 1, 2, 3].map(|column| {
         let values = || rows.iter().map(|row| row[column]);
         let scale = WEIGHTS[column] / values().map(|value| value * value).sum::<f64>().sqrt();
-        (
-            scale,
-            values().fold(f64::MAX, f64::min),
-            values().fold(0.0, f64::max),
-        )
+        (scale, values().fold(f64::MAX, f64::min), values().fold(0.0, f64::max))
     });
     let score = |row: &[f64; 4]| {
         let (mut to_best, mut to_worst) = (0.0, 0.0);

@@ -42,9 +42,7 @@ pub fn offer_of_managed(
         if is_reclaimable(vm, &own, snapshot, learned, settings) {
             *last_worked = Some(snapshot.at);
         }
-        last_worked
-            .is_some_and(|at| (at..at + TRUSTED_FOR).contains(&snapshot.at))
-            .then_some(least)
+        last_worked.is_some_and(|at| (at..at + TRUSTED_FOR).contains(&snapshot.at)).then_some(least)
     };
     GuestOffer {
         vmid: vm.id,
@@ -73,11 +71,7 @@ fn is_reclaimable(
         && method.no_shrink.is_none()
         && gates::unmanageable(vm, Resource::Memory, snapshot).is_none()
         && !matches!(vm.hold, Some(Hold::Release { .. }))
-        && vm
-            .memory
-            .need
-            .value()
-            .is_some_and(|need| !need.includes_cache)
+        && vm.memory.need.value().is_some_and(|need| !need.includes_cache)
         && (learned.manual_edit_hold(vm.id, Resource::Memory, now, forbids)).is_none()
         && (learned.backs_off_until(vm.id, method.method, false, now)).is_none()
 }

@@ -100,9 +100,7 @@ impl<'a> Placement<'a> {
         guests.sort_by_key(|(guest, _)| Reverse(taken(&Footprint::arrival(guest, true))));
         for &(guest, from) in guests {
             let refusal_of = |node: usize| refusal(guest, &cluster.facts.nodes[node]);
-            let after = capacities
-                .iter_mut()
-                .filter(|(node, _)| refusal_of(*node).is_none());
+            let after = capacities.iter_mut().filter(|(node, _)| refusal_of(*node).is_none());
             let after = after.map(|(node, left)| {
                 let footprint = taken(&arrival(cluster, (guest, from), *node));
                 (*node, *left - footprint.as_f64(), left)
@@ -150,11 +148,7 @@ fn arrival<'a>(
 ) -> Footprint<'a> {
     let [from, to] = [from, to].map(|node| &cluster.facts.nodes[node]);
     let footprint = Footprint::arrival(guest, to.agent.is_ok() && from.agent == to.agent);
-    if guest.makes_room_on.contains(&to.name) {
-        footprint.after_making_room()
-    } else {
-        footprint
-    }
+    if guest.makes_room_on.contains(&to.name) { footprint.after_making_room() } else { footprint }
 }
 
 /// Whether `rules` allow other nodes than `from`, but none of them can get guests now.
@@ -168,16 +162,11 @@ fn are_its_nodes_away(cluster: &Cluster<'_>, lost: usize, from: usize, rules: &H
 /// The reason why `guest` does not start on `node`.
 fn refusal(guest: &GuestFacts, node: &NodeFacts) -> Option<FailoverObstacle> {
     let (vmid, name) = (Some(guest.id), &node.name);
-    let missing = guest
-        .resources
-        .iter()
-        .find(|(_, nodes)| !nodes.contains(name));
+    let missing = guest.resources.iter().find(|(_, nodes)| !nodes.contains(name));
     match (missing, node.size) {
-        (Some(&(resource, _)), _) => Some(FailoverObstacle::NotOnNode {
-            vmid,
-            resource,
-            node: name.clone(),
-        }),
+        (Some(&(resource, _)), _) => {
+            Some(FailoverObstacle::NotOnNode { vmid, resource, node: name.clone() })
+        }
         (None, None) => Some(FailoverObstacle::NoStatus { node: name.clone() }),
         (None, Some(size)) => {
             (size.cpus < guest.least_cpus).then_some(FailoverObstacle::TooFewCpus { vmid })

@@ -17,11 +17,7 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
     let size =
         |guest: &GuestFacts| sufficient(guest).map_or(guest.size, |size| size.min(guest.size));
     let each = MoreGuests::typical_size(
-        cluster
-            .guests
-            .iter()
-            .flatten()
-            .map(|guest| (guest.kind, size(guest))),
+        cluster.guests.iter().flatten().map(|guest| (guest.kind, size(guest))),
     );
     let each = each.filter(|_| cluster.ha_guests > 0)?;
 
@@ -31,17 +27,11 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
         let answer = |lost| cluster.takeover(lost, Scope::Ha, false).answer;
         (0..facts.nodes.len()).all(|lost| answer(lost) != FailoverAnswer::No)
     };
-    let count = if survives(&0) {
-        Vec::from_iter(1..=new.len()).partition_point(survives)
-    } else {
-        0
-    };
+    let count =
+        if survives(&0) { Vec::from_iter(1..=new.len()).partition_point(survives) } else { 0 };
     let nodes = facts.nodes.iter().map(|node| MoreOnNode {
         node: node.name.clone(),
-        count: new[..count]
-            .iter()
-            .filter(|guest| guest.node == node.name)
-            .count(),
+        count: new[..count].iter().filter(|guest| guest.node == node.name).count(),
     });
     Some(MoreGuests::new(each, true, nodes.collect()))
 }
@@ -56,17 +46,12 @@ fn new_guests(cluster: &Cluster<'_>, each: Mib) -> Vec<GuestFacts> {
     let mut capacities = Vec::from_iter(cluster.survivors(usize::MAX).filter_map(capacity_of));
     let ids = (FIRST_ID..FIRST_ID + MOST).filter_map(|id| VmId::try_from(id).ok());
     let place = |id: VmId| {
-        let (node, capacity) = capacities
-            .iter_mut()
-            .rev()
-            .max_by_key(|(_, capacity)| *capacity)?;
+        let (node, capacity) = capacities.iter_mut().rev().max_by_key(|(_, capacity)| *capacity)?;
         let guest = GuestFacts {
             ha: Some(HaRules::default()),
             ..GuestFacts::new(id, (*node).clone(), each)
         };
-        *capacity = Mib(capacity
-            .0
-            .checked_sub(Footprint::resident(&guest, false).size.0)?);
+        *capacity = Mib(capacity.0.checked_sub(Footprint::resident(&guest, false).size.0)?);
         Some(guest)
     };
     ids.map_while(place).collect()

@@ -46,17 +46,11 @@ fn guest(vm: u32, gib: u64) -> GuestFacts {
     let size = Mib::gib(gib);
     GuestFacts {
         least_cpus: 4,
-        scheduled: Usage {
-            cores: 4.0,
-            memory: size,
-        },
+        scheduled: Usage { cores: 4.0, memory: size },
         peak: Some(Mib::gib(2)),
         least: Some(Mib(2560)),
         recommended: Some(Mib(size.0 / 2).max(Mib::gib(3))),
-        ha: Some(HaRules {
-            relocations: 1,
-            ..HaRules::default()
-        }),
+        ha: Some(HaRules { relocations: 1, ..HaRules::default() }),
         ..GuestFacts::new(id(vm), name(vm.to_string()[..1].parse().unwrap()), size)
     }
 }
@@ -67,10 +61,7 @@ fn managed(mut facts: ClusterFacts) -> ClusterFacts {
 }
 
 fn with(guests: impl IntoIterator<Item = GuestFacts>) -> ClusterFacts {
-    ClusterFacts {
-        guests: guests.into_iter().collect(),
-        ..cluster(0)
-    }
+    ClusterFacts { guests: guests.into_iter().collect(), ..cluster(0) }
 }
 
 fn ruled(vm: u32, edit: impl FnOnce(&mut HaRules)) -> GuestFacts {
@@ -88,21 +79,13 @@ fn first(facts: &ClusterFacts) -> Takeover {
 fn placed(facts: &ClusterFacts, counted: Counted) -> [Vec<u32>; 2] {
     let cluster = Cluster::new(facts, &[]);
     let placement = Placement::by_scheduler(&cluster, 0, &cluster.homeless(0, Scope::Ha), counted);
-    [1, 2].map(|node| {
-        placement.arrivals[node]
-            .iter()
-            .map(|it| it.guest.id.get())
-            .collect()
-    })
+    [1, 2].map(|node| placement.arrivals[node].iter().map(|it| it.guest.id.get()).collect())
 }
 
 #[test]
 fn the_three_answers() {
     assert_eq!(first(&cluster(4)).text, "yes");
-    assert_eq!(
-        first(&cluster(6)).text,
-        "no: 27.5 GiB lacking on pve2 and pve3"
-    );
+    assert_eq!(first(&cluster(6)).text, "no: 27.5 GiB lacking on pve2 and pve3");
     assert_eq!(first(&managed(cluster(6))).text, "yes, with ballooning");
     assert_eq!(first(&managed(cluster(16))).answer, No);
 }
@@ -113,11 +96,7 @@ fn the_named_opt_ins_are_enough_and_are_not_all_guests() {
     let failover = failover(&facts);
     let named = BTreeSet::from_iter(failover.nodes.iter().flat_map(|it| &it.ha.opt_in));
     assert!(named.len() < facts.guests.len(), "{named:?}");
-    assert!(
-        failover.next[0]
-            .command
-            .starts_with("vm-autoscale manage 101 102 ")
-    );
+    assert!(failover.next[0].command.starts_with("vm-autoscale manage 101 102 "));
     (facts.guests.iter_mut()).for_each(|it| it.managed = named.contains(&it.id));
     assert_eq!(super::failover(&facts).for_ha(), WithBallooning);
 }
@@ -127,21 +106,10 @@ fn guests_without_ballooning_are_to_be_made_smaller() {
     let mut facts = managed(cluster(6));
     facts.guests.iter_mut().for_each(|it| it.least = None);
     let answer = first(&facts);
-    assert_eq!(
-        (
-            answer.answer,
-            answer.opt_in.len(),
-            answer.make_smaller.len()
-        ),
-        (No, 0, 8)
-    );
+    assert_eq!((answer.answer, answer.opt_in.len(), answer.make_smaller.len()), (No, 0, 8));
     assert_eq!(answer.still_lacks_mib, Mib::ZERO);
     facts.guests.iter_mut().for_each(|it| it.recommended = None);
-    assert_eq!(
-        failover(&facts).next,
-        [],
-        "a peak alone is no reason for a cut"
-    );
+    assert_eq!(failover(&facts).next, [], "a peak alone is no reason for a cut");
     facts.guests.iter_mut().for_each(|it| it.peak = None);
     let failover = failover(&facts);
     assert_eq!((failover.next.len(), failover.unknown_needs), (0, 18));
@@ -166,10 +134,7 @@ fn a_vm_that_has_reclaimed_memory_needs_an_agent_on_its_new_node() {
     facts.nodes[1].agent = Err(AgentObstacle::NoOffer);
     assert_eq!(first(&facts).text, "yes");
     facts.nodes[1].agent = Err(AgentObstacle::Stopped);
-    assert_eq!(
-        first(&facts).text,
-        "no: no agent on pve2 returns reclaimed memory"
-    );
+    assert_eq!(first(&facts).text, "no: no agent on pve2 returns reclaimed memory");
 }
 
 #[test]
@@ -192,15 +157,10 @@ fn a_guest_is_placed_whole() {
 #[test]
 fn windows_needs_free_memory_or_the_hookscript() {
     let mut facts = managed(cluster(7));
-    facts
-        .guests
-        .retain(|it| it.node != name(1) || it.id == id(101));
+    facts.guests.retain(|it| it.node != name(1) || it.id == id(101));
     facts.guests[0].boot = Boot::Sudden(Mib::gib(8));
     let answer = first(&facts);
-    assert_eq!(
-        (answer.answer, answer.obstacle),
-        (No, Some(FailoverObstacle::TooFast))
-    );
+    assert_eq!((answer.answer, answer.obstacle), (No, Some(FailoverObstacle::TooFast)));
     for (node, answer) in [(3, No), (2, WithBallooning)] {
         facts.guests[0].makes_room_on = [name(node)].into();
         assert_eq!(first(&facts).answer, answer);
@@ -225,13 +185,8 @@ fn memory_that_is_reclaimed_from_windows_admits_no_failover() {
 #[test]
 fn one_balloon_is_too_slow_for_many_boots() {
     let large = [guest(201, 55), guest(301, 55)];
-    let facts = |count: u32| {
-        managed(with(
-            (101..101 + count)
-                .map(|vm| guest(vm, 8))
-                .chain(large.clone()),
-        ))
-    };
+    let facts =
+        |count: u32| managed(with((101..101 + count).map(|vm| guest(vm, 8)).chain(large.clone())));
     assert_eq!(first(&facts(2)).answer, WithBallooning);
     assert_eq!(first(&facts(12)).obstacle, Some(FailoverObstacle::TooFast));
 }
@@ -267,10 +222,7 @@ fn basic_counts_guests_in_the_order_of_their_names_and_ignores_memory() {
         guest(301, 1),
         guest(302, 1),
     ]);
-    assert_eq!(
-        placed(&facts, Counted::AllGuests),
-        [vec![199, 1000], vec![101]]
-    );
+    assert_eq!(placed(&facts, Counted::AllGuests), [vec![199, 1000], vec![101]]);
     assert_eq!(first(&facts).full_nodes, [name(2)]);
 }
 
@@ -296,37 +248,23 @@ fn static_follows_the_configured_memory_and_dynamic_the_used_one() {
 #[test]
 fn the_rules_come_before_the_scheduler() {
     let facts = with([
-        ruled(101, |it| {
-            it.nodes = [(name(1), 9), (name(2), 1), (name(3), 2)].into()
-        }),
+        ruled(101, |it| it.nodes = [(name(1), 9), (name(2), 1), (name(3), 2)].into()),
         ruled(102, |it| it.together = [id(101)].into()),
         ruled(103, |it| it.apart = [id(201)].into()),
         ruled(104, |it| it.nodes = [(name(1), 1)].into()),
         guest(201, 8),
     ]);
-    assert_eq!(
-        placed(&facts, Counted::AllGuests),
-        [vec![104], vec![101, 102, 103]]
-    );
+    assert_eq!(placed(&facts, Counted::AllGuests), [vec![104], vec![101, 102, 103]]);
 
-    let mut strict = with([ruled(101, |it| {
-        (it.nodes, it.is_strict) = ([(name(1), 0)].into(), true)
-    })]);
+    let mut strict =
+        with([ruled(101, |it| (it.nodes, it.is_strict) = ([(name(1), 0)].into(), true))]);
     let names_it = |facts: &ClusterFacts| {
         let hidden = failover(facts).restricted(|_| false);
         serde_json::to_string(&hidden).unwrap().contains("101")
     };
-    assert_eq!(
-        (first(&strict).answer, first(&strict).stays_down),
-        (Yes, vec![id(101)])
-    );
+    assert_eq!((first(&strict).answer, first(&strict).stays_down), (Yes, vec![id(101)]));
     assert!(!names_it(&strict));
-    strict.guests[0]
-        .ha
-        .as_mut()
-        .unwrap()
-        .nodes
-        .insert(name(2), 0);
+    strict.guests[0].ha.as_mut().unwrap().nodes.insert(name(2), 0);
     assert_eq!(failover(&strict).moves, ["HA guests of pve1: 101 to pve2."]);
     assert!(!names_it(&strict));
     strict.nodes[1].in_maintenance = true;
@@ -361,31 +299,14 @@ fn two_nodes_lose_their_quorum_also_with_the_one_that_has_no_guest() {
 
 #[test]
 fn an_admin_places_the_other_guests_where_they_fit() {
-    let mut facts = with([
-        guest(101, 20),
-        guest(102, 40),
-        guest(201, 15),
-        guest(301, 35),
-    ]);
+    let mut facts = with([guest(101, 20), guest(102, 40), guest(201, 15), guest(301, 35)]);
     facts.guests.iter_mut().for_each(|it| it.ha = None);
     let failover = failover(&facts);
-    assert_eq!(
-        (failover.nodes[0].all.answer, failover.nodes[0].ha.guests),
-        (Yes, 0)
-    );
-    assert_eq!(
-        (failover.warning(FailoverRisk::Memory), failover.spare),
-        (None, None)
-    );
-    facts.guests[1] = GuestFacts {
-        ha: None,
-        ..guest(102, 50)
-    };
+    assert_eq!((failover.nodes[0].all.answer, failover.nodes[0].ha.guests), (Yes, 0));
+    assert_eq!((failover.warning(FailoverRisk::Memory), failover.spare), (None, None));
+    facts.guests[1] = GuestFacts { ha: None, ..guest(102, 50) };
     assert_eq!(super::failover(&facts).nodes[0].all.answer, No);
-    assert_eq!(
-        super::failover(&managed(facts)).nodes[0].all.answer,
-        WithBallooning
-    );
+    assert_eq!(super::failover(&managed(facts)).nodes[0].all.answer, WithBallooning);
 }
 
 #[test]
@@ -401,10 +322,7 @@ fn more_guests_leave_the_capacity_for_a_failover() {
 fn a_vm_keeps_its_peak_with_headroom_and_its_minimum() {
     let (own, configured) = (VmSettings::default(), fixture::vm(101).configured_options);
     let least = |own: &VmSettings, gib| least_size(own, &configured, Mib::gib(gib));
-    assert_eq!(
-        [1, 10].map(|gib| least(&own, gib)),
-        [Some(Mib::gib(4)), Some(Mib(11_776))]
-    );
+    assert_eq!([1, 10].map(|gib| least(&own, gib)), [Some(Mib::gib(4)), Some(Mib(11_776))]);
     let edits: [fn(&mut VmSettings); 4] = [
         |own| own.mode = Mode::Recommend,
         |own| own.policy = PolicyKind::Command,
@@ -423,42 +341,21 @@ fn a_vm_whose_balloon_cannot_shrink_offers_nothing() {
     let least = |edit: fn(&mut VmView)| {
         let mut vm = fixture::vm(101);
         edit(&mut vm);
-        let (snapshot, peak) = (
-            fixture::with_methods(fixture::node([vm])),
-            Some(Mib::gib(1)),
-        );
+        let (snapshot, peak) = (fixture::with_methods(fixture::node([vm])), Some(Mib::gib(1)));
         let vm = &snapshot.vms[&id(101)];
-        offer_of_managed(
-            vm,
-            peak,
-            &mut None,
-            &snapshot,
-            &Learned::default(),
-            &Settings::default(),
-        )
-        .least
+        offer_of_managed(vm, peak, &mut None, &snapshot, &Learned::default(), &Settings::default())
+            .least
     };
     assert_eq!(least(|_| {}), Some(Mib::gib(4)));
-    assert_eq!(
-        least(|vm| vm.lock = Some("backup".to_owned())),
-        Some(Mib::gib(4))
-    );
-    assert_eq!(
-        least(|vm| vm.memory.balloon.most = Some(Mib::gib(2))),
-        Some(Mib::gib(4))
-    );
-    assert_eq!(
-        least(|vm| vm.memory.need = vm_autoscale_model::Reading::unknown("silent")),
-        None
-    );
+    assert_eq!(least(|vm| vm.lock = Some("backup".to_owned())), Some(Mib::gib(4)));
+    assert_eq!(least(|vm| vm.memory.balloon.most = Some(Mib::gib(2))), Some(Mib::gib(4)));
+    assert_eq!(least(|vm| vm.memory.need = vm_autoscale_model::Reading::unknown("silent")), None);
 }
 
 #[test]
 fn a_late_reading_changes_no_offer_but_a_silent_guest_does() {
-    let (mut snapshot, mut last_worked) = (
-        fixture::with_methods(fixture::node([fixture::vm(101)])),
-        None,
-    );
+    let (mut snapshot, mut last_worked) =
+        (fixture::with_methods(fixture::node([fixture::vm(101)])), None);
     let (learned, settings, began) = (Learned::default(), Settings::default(), snapshot.at);
     let offers = [0, 290, 310].map(|seconds| {
         snapshot.at = began + std::time::Duration::from_secs(seconds);

@@ -49,10 +49,7 @@ impl Evaluation<'_> {
         let peak = need.amount + state.rise.lead();
         let size = self.size_without_surplus(vm, method, configured, peak);
         let size = range.stop_for(method, size.max(need.promised()));
-        let method = UsableMethod {
-            shrink_at_most: Size::INFINITE,
-            ..method.clone()
-        };
+        let method = UsableMethod { shrink_at_most: Size::INFINITE, ..method.clone() };
         let to = self.shrink(vm, &method, size, Duration::ZERO, None, learned);
         Some(Step::new(method, to.ok()?))
     }

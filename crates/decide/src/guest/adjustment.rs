@@ -108,11 +108,7 @@ impl Evaluation<'_> {
             None => only_need,
         };
         // Below the reserve, the node's OOM killer is about to end a VM. A guest that does not grow then keeps only its need.
-        let in_use = if self.node.is_below_reserve && is_calm {
-            only_need
-        } else {
-            stop(enough)
-        };
+        let in_use = if self.node.is_below_reserve && is_calm { only_need } else { stop(enough) };
         let keeps = if resource == Resource::Memory && self.node.has_waiting_need {
             in_use.min(stop(for_present))
         } else {
@@ -138,13 +134,7 @@ impl Evaluation<'_> {
         let (can_shrink, shrinks_to) = self.next_step_down(vm, method, least, learned);
         // Taking used memory causes an OOM kill, so it waits until the node runs out. No other guest shrinks in its place meanwhile.
         let shrinks_to = shrinks_to
-            .map(|size| {
-                if self.node.is_running_out {
-                    size
-                } else {
-                    size.max(keeps)
-                }
-            })
+            .map(|size| if self.node.is_running_out { size } else { size.max(keeps) })
             .filter(|size| method.shrinks_to(*size));
 
         let resting = self.resting_size(vm, method, range.top);
@@ -259,21 +249,11 @@ impl Evaluation<'_> {
             && protected <= configured
             && let Ok(floor) = self.memory_floor(vm)
         {
-            let rise = learned
-                .state(vm.id, Resource::Memory)
-                .rise
-                .within(TUNING.rise_keeps);
-            protected = protected.min(
-                method
-                    .valid_sizes
-                    .stop_at_least(rise + (floor + TUNING.above_margin).into()),
-            );
+            let rise = learned.state(vm.id, Resource::Memory).rise.within(TUNING.rise_keeps);
+            protected = protected
+                .min(method.valid_sizes.stop_at_least(rise + (floor + TUNING.above_margin).into()));
         }
-        if self.snapshot.cluster.pause.is_some() {
-            protected.max(configured)
-        } else {
-            protected
-        }
+        if self.snapshot.cluster.pause.is_some() { protected.max(configured) } else { protected }
     }
 
     /// The adjustment of a VM that is already growing to `to`. The same change can go on to `size`.
@@ -352,11 +332,7 @@ impl Evaluation<'_> {
         } else {
             usual
         };
-        let watch = if is_urgent {
-            None
-        } else {
-            self.watch_end(vm, resource, learned)
-        };
+        let watch = if is_urgent { None } else { self.watch_end(vm, resource, learned) };
 
         // A balloon gets its whole target at once. It is stopped on its way if the guest comes to need the memory.
         let step = if method.method.moves_balloon() {
@@ -427,16 +403,13 @@ impl Adjustment {
         if !self.can_shrink || self.is_filled_at_boot {
             return Size::ZERO;
         }
-        let keeps = (self.configured * TUNING.kept_from_growth)
-            .max(self.keeps)
-            .max(self.least);
+        let keeps = (self.configured * TUNING.kept_from_growth).max(self.keeps).max(self.least);
         (occupied.min(self.current) - keeps).max(Size::ZERO)
     }
 
     /// The configured size, or what auto-ballooning would give if that is less.
     pub(crate) fn configured_share(&self) -> Size {
-        self.pvestatd_size
-            .map_or(self.configured, |size| size.min(self.configured))
+        self.pvestatd_size.map_or(self.configured, |size| size.min(self.configured))
     }
 
     /// The amount that the agent can reclaim without going below the guest's recent peak.

@@ -448,10 +448,9 @@ fn wanted_stop(vm: &VmView, method: &UsableMethod, range: &Range, need: &Need) -
     let has = method.allocation;
     let to = match need.wanted.reason {
         // The sizes in the question to a program include the overhead of the method, and so does its answer.
-        Reason::AskedByProgram { .. } => method
-            .valid_sizes
-            .stop_at_least(need.wanted.size)
-            .clamp(range.bottom, range.top),
+        Reason::AskedByProgram { .. } => {
+            method.valid_sizes.stop_at_least(need.wanted.size).clamp(range.bottom, range.top)
+        }
         _ => range.stop_for(method, need.wanted.size),
     };
     if to >= has {

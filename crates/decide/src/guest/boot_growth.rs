@@ -64,9 +64,6 @@ impl Evaluation<'_> {
             return None;
         }
         let method = measured_method(vm.method(Method::VirtioMem)?, self.now, self.oldest).ok()?;
-        Some(UsableMethod {
-            reach: (memory.configured + memory.virtio_mem?.most).into(),
-            ..method
-        })
+        Some(UsableMethod { reach: (memory.configured + memory.virtio_mem?.most).into(), ..method })
     }
 }

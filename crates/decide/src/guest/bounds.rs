@@ -41,19 +41,12 @@ impl Bound {
     }
 
     pub(super) fn cap(cause: BoundCause, size: Size) -> Self {
-        Self {
-            side: BoundSide::Cap,
-            ..Self::floor(cause, size)
-        }
+        Self { side: BoundSide::Cap, ..Self::floor(cause, size) }
     }
 
     /// The floor or the cap that turns the `wanted` size into `size`.
     pub(super) fn exactly(cause: BoundCause, size: Size, wanted: &Wanted) -> Self {
-        if size < wanted.size {
-            Self::cap(cause, size)
-        } else {
-            Self::floor(cause, size)
-        }
+        if size < wanted.size { Self::cap(cause, size) } else { Self::floor(cause, size) }
     }
 
     /// Gives the `reason` to a size that this bound moves.

@@ -139,14 +139,10 @@ impl Evaluation<'_> {
             return None;
         }
         Some(match self.next_size_for_cache(vm, method, range, learned) {
-            Ok(to) => CacheRequest::Grow {
-                step: Box::new(Step::new(method.clone(), to?)),
-                reads,
-            },
-            Err(obstacle) => CacheRequest::Blocked(SmallCache {
-                reads: Amount::Memory(reads),
-                obstacle,
-            }),
+            Ok(to) => CacheRequest::Grow { step: Box::new(Step::new(method.clone(), to?)), reads },
+            Err(obstacle) => {
+                CacheRequest::Blocked(SmallCache { reads: Amount::Memory(reads), obstacle })
+            }
         })
     }
 

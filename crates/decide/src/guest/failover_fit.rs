@@ -46,10 +46,8 @@ pub(crate) fn failover_limit<'a>(
     let has = present_size(vm, rest);
     let takes_the_rest =
         |node: &OtherNode| has.is_none_or(|has| capacity(node, rest, limits) >= has);
-    let ranked = others.iter().map(|node| LargestFit {
-        most: capacity(node, resource, limits),
-        node,
-    });
+    let ranked =
+        others.iter().map(|node| LargestFit { most: capacity(node, resource, limits), node });
     Ok(ranked.max_by(|a, b| {
         let rank = |fit: &LargestFit<'_>| takes_the_rest(fit.node);
         rank(a).cmp(&rank(b)).then(a.most.0.total_cmp(&b.most.0))
@@ -65,9 +63,7 @@ pub(crate) fn capacity(node: &OtherNode, resource: Resource, limits: &HostLimits
             let total = Size::from(node.memory_total);
             let free = Size::from(node.memory_available);
             let under_limit = limits.max_memory.share_of(total) - (total - free);
-            under_limit
-                .min(free - Size::from(limits.reserve(node.memory_total)))
-                .max(Size::ZERO)
+            under_limit.min(free - Size::from(limits.reserve(node.memory_total))).max(Size::ZERO)
         }
     }
 }
@@ -77,10 +73,6 @@ fn present_size(vm: &VmView, resource: Resource) -> Option<Size> {
     let memory = &vm.memory;
     match resource {
         Resource::Cpu => vm.cpu.vcpus.get().map(|vcpus| Cores::whole(vcpus).into()),
-        Resource::Memory => memory
-            .allocated()
-            .get()
-            .or(memory.total.get())
-            .map(Size::from),
+        Resource::Memory => memory.allocated().get().or(memory.total.get()).map(Size::from),
     }
 }

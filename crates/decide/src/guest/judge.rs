@@ -78,22 +78,16 @@ impl Evaluation<'_> {
         if !method.shrinks_to(to) {
             // The need can keep a VM above its maximum.
             let wanted = if to > range.top { to } else { need.wanted.size };
-            return Err(reason_to_keep(
-                vm,
-                method,
-                range,
-                wanted,
-                &need.wanted.reason,
-            ));
+            return Err(reason_to_keep(vm, method, range, wanted, &need.wanted.reason));
         }
 
         // The rest evaluates a shrink.
         if let Some(reason) = &method.no_shrink {
             return Err(match (reason, learned.keep_memory_until(vm.id, self.now)) {
                 // After a shrink that was undone, the container keeps its memory for longer.
-                (Reason::MemoryInUse { until }, Some(kept)) => Reason::MemoryInUse {
-                    until: kept.max(*until),
-                },
+                (Reason::MemoryInUse { until }, Some(kept)) => {
+                    Reason::MemoryInUse { until: kept.max(*until) }
+                }
                 _ => reason.clone(),
             });
         }
@@ -116,14 +110,9 @@ impl Evaluation<'_> {
                 self.shrink(vm, &method.in_one_step(), to, cooldown, None, learned)?
             }
             // After each step, a database that still uses the cache has the time to show that.
-            Reason::UnusedCache { .. } => self.shrink(
-                vm,
-                method,
-                to,
-                cooldown.min(TUNING.cache_refill),
-                None,
-                learned,
-            )?,
+            Reason::UnusedCache { .. } => {
+                self.shrink(vm, method, to, cooldown.min(TUNING.cache_refill), None, learned)?
+            }
             _ => {
                 let watch_end = self.watch_end(vm, resource, learned);
                 self.shrink(vm, method, to, cooldown, watch_end, learned)?
@@ -173,9 +162,7 @@ impl Evaluation<'_> {
         };
         let least = if last.is_some() {
             let configured_size = method.method.size_at_start(&vm.configured_options);
-            method
-                .valid_sizes
-                .stop_at_most(configured_size.min(range.top))
+            method.valid_sizes.stop_at_most(configured_size.min(range.top))
         } else {
             to
         };
@@ -187,10 +174,9 @@ impl Evaluation<'_> {
         let grown = self.grow(vm, method, to.max(least), at_once, learned)?;
         let why = enters.unwrap_or_else(|| need.wanted.reason.clone());
         let reason = match last {
-            Some(ReachedCap { per, .. }) if grown > to => Reason::LastChange {
-                why: Box::new(why),
-                per,
-            },
+            Some(ReachedCap { per, .. }) if grown > to => {
+                Reason::LastChange { why: Box::new(why), per }
+            }
             _ => range.with_growth_limit(method, wanted, why),
         };
         Ok((grown, reason))
@@ -258,11 +244,7 @@ impl Evaluation<'_> {
             }
             // The cooldown prevents flapping, but the scale-ups of one rise follow each other at once.
             let rises = state.rise.lead() >= method.grain();
-            let cooldown = if rises {
-                Duration::ZERO
-            } else {
-                self.vm_settings().cooldown.up
-            };
+            let cooldown = if rises { Duration::ZERO } else { self.vm_settings().cooldown.up };
             self.check_cooldown(vm, method, true, cooldown, learned)
         };
         let configured = live::known_configured_size(vm, method, self.snapshot)
@@ -363,10 +345,7 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Result<(), Reason> {
         match learned.backs_off_until(vm.id, method.method, grows, self.now) {
-            Some(until) => Err(Reason::BackingOff {
-                method: method.method,
-                until,
-            }),
+            Some(until) => Err(Reason::BackingOff { method: method.method, until }),
             None => Ok(()),
         }
     }
@@ -496,15 +475,9 @@ fn limit_to_numa_nodes(vm: &VmView, method: &UsableMethod, to: Size) -> Result<S
             return Err(Reason::Unmeasured { why });
         }
     };
-    let to = to.min(
-        method
-            .valid_sizes
-            .stop_at_most(method.allocation + Size::from(free)),
-    );
+    let to = to.min(method.valid_sizes.stop_at_most(method.allocation + Size::from(free)));
     if !method.grows_to(to) {
-        return Err(Reason::MemoryNodesFull {
-            free: Amount::Memory(free),
-        });
+        return Err(Reason::MemoryNodesFull { free: Amount::Memory(free) });
     }
     Ok(to)
 }

@@ -38,11 +38,7 @@ pub(super) fn size_with_lead(
     let configured = method.configured_size(vm);
     // The programs of a boot load fast, and then stop.
     let is_booting = vm.container.is_none() && (vm.cpu.is_booting || boots(vm));
-    if is_booting && Size::from(usage.least) <= configured {
-        size.min(configured)
-    } else {
-        size
-    }
+    if is_booting && Size::from(usage.least) <= configured { size.min(configured) } else { size }
 }
 
 impl Evaluation<'_> {

@@ -106,9 +106,7 @@ impl Evaluation<'_> {
         }
         if resource == Resource::Memory {
             let state = learned.state_mut(vm.id, resource);
-            state
-                .boots
-                .record_reading(vm, to_target != Size::ZERO, self.now);
+            state.boots.record_reading(vm, to_target != Size::ZERO, self.now);
             state.virtio_mem.record_reading(vm, self.now);
         }
         let methods = self.methods(vm, resource, learned)?;
@@ -140,25 +138,12 @@ impl Evaluation<'_> {
             Some(previous) => Methods::with_previous(previous, methods.ok()),
             None => methods?,
         };
-        let methods = if self.has_opted_out {
-            methods.without_shrinks()
-        } else {
-            methods
-        };
-        let has_failed = learned
-            .state(vm.id, resource)
-            .virtio_mem
-            .has_failed(self.now);
+        let methods = if self.has_opted_out { methods.without_shrinks() } else { methods };
+        let has_failed = learned.state(vm.id, resource).virtio_mem.has_failed(self.now);
         let may_plug = !has_failed
             && !self.snapshot.host.demand.are_saves_unguarded
-            && self
-                .vm_settings()
-                .uses(Method::VirtioMem, &vm.configured_options);
-        let methods = if may_plug {
-            methods
-        } else {
-            methods.without_plugs(vm)
-        };
+            && self.vm_settings().uses(Method::VirtioMem, &vm.configured_options);
+        let methods = if may_plug { methods } else { methods.without_plugs(vm) };
         Ok(methods.within_total_memory(|method| self.limits(vm, method).memory_max))
     }
 
@@ -188,9 +173,7 @@ impl Evaluation<'_> {
         if resource == Resource::Memory {
             usage.least = (usage.least).max(watchdog::least_size(vm, usage.need().to_mib()));
             state.rise.record(usage.need(), usage.read);
-            state
-                .recent_need
-                .record(vm, usage.need().to_mib(), self.now);
+            state.recent_need.record(vm, usage.need().to_mib(), self.now);
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_pressure_events(&mut usage, method.allocation);
             usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
@@ -214,15 +197,7 @@ impl Evaluation<'_> {
         if resource == Resource::Cpu {
             self.record_load_memory(vm, method, &want, state);
         }
-        Ok(PolicyAnswer {
-            usage,
-            under_pressure,
-            was_killed,
-            range,
-            want,
-            peak_size,
-            question,
-        })
+        Ok(PolicyAnswer { usage, under_pressure, was_killed, range, want, peak_size, question })
     }
 
     /// Gives the measurements to the policy of the VM. Returns its answer, [`PolicyAnswer::peak_size`], and the next question
@@ -307,9 +282,7 @@ impl Evaluation<'_> {
             let range = Range::within_limits(&self.limits(vm, method), method, method.reach);
             method.no_grow.is_none()
                 && method.grows_to(range.top)
-                && learned
-                    .backs_off_until(vm.id, method.method, true, self.now)
-                    .is_none()
+                && learned.backs_off_until(vm.id, method.method, true, self.now).is_none()
         };
         let is_lowered = |method: &UsableMethod| {
             method.grows_to(method.method.configured_limit(&vm.configured_options))

@@ -25,11 +25,8 @@ pub(crate) fn known_configured_size(
     method: &UsableMethod,
     snapshot: &Snapshot,
 ) -> Option<Size> {
-    let mut edits = snapshot
-        .cluster
-        .by_hand
-        .iter()
-        .filter(|edit| edit.vm == vm.id && !edit.settled);
+    let mut edits =
+        snapshot.cluster.by_hand.iter().filter(|edit| edit.vm == vm.id && !edit.settled);
     let is_edited = edits.any(|edit| method.method.includes(edit.option.method_of(vm.kind())));
     (memory_method(vm) == method.method && !is_edited).then(|| method.configured_size(vm))
 }
@@ -38,16 +35,14 @@ pub(crate) fn known_configured_size(
 /// known, and so must a pause.
 pub(crate) fn check_growth(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reason> {
     if let Reading::Unknown(why) = &snapshot.cluster.quorate {
-        return Err(Reason::Unmeasured {
-            why: Missing::Quorum(why.clone()),
-        });
+        return Err(Reason::Unmeasured { why: Missing::Quorum(why.clone()) });
     }
     check_pause(snapshot)?;
     match vm.hold.clone() {
         Some(Hold::Release { why }) => Err(Reason::Releasing { why }),
-        Some(Hold::HandOver {
-            why: why @ HandOverObstacle::Text(_),
-        }) => Err(Reason::HandOver { why }),
+        Some(Hold::HandOver { why: why @ HandOverObstacle::Text(_) }) => {
+            Err(Reason::HandOver { why })
+        }
         Some(Hold::HandOver { .. } | Hold::Ha { .. }) | None => Ok(()),
     }
 }
@@ -63,10 +58,8 @@ pub(super) fn check_raise(
 ) -> Result<(), Reason> {
     let runs_out = is_running_out(vm, method, state);
 
-    let running = vm
-        .running_changes
-        .iter()
-        .filter(|change| change.method.resource() == Resource::Memory);
+    let running =
+        vm.running_changes.iter().filter(|change| change.method.resource() == Resource::Memory);
     let mut targets = running
         .map(|change| Size::from(change.to))
         .chain(state.balloon.rises_to(now).map(Size::from));
@@ -83,11 +76,7 @@ pub(super) fn check_raise(
     let was_stopped = runs_out
         && vm.configured_options.auto_ballooning().can_raise()
         && state.balloon.has_stopped_rising(now);
-    if was_stopped || targets.all(is_overtaken) {
-        Ok(())
-    } else {
-        Err(Reason::InProgress)
-    }
+    if was_stopped || targets.all(is_overtaken) { Ok(()) } else { Err(Reason::InProgress) }
 }
 
 /// Checks the obstacles to reclaiming memory for the node. A pause protects only the configured size, so it is none of them.
@@ -105,11 +94,7 @@ pub(super) fn is_changing_memory(vm: &VmView) -> bool {
 }
 
 pub(super) fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
-    let by = snapshot
-        .cluster
-        .pause
-        .as_ref()
-        .map(|pause| pause.by.clone());
+    let by = snapshot.cluster.pause.as_ref().map(|pause| pause.by.clone());
     by.map_or(Ok(()), |by| Err(Reason::Paused { by }))
 }
 
@@ -123,10 +108,7 @@ pub(super) fn check_migration(vm: &VmView) -> Result<(), Reason> {
 
 /// Whether the guest is under memory pressure, or its need is about to reach its margin.
 pub(crate) fn is_running_out(vm: &VmView, method: &UsableMethod, state: &ResourceLearned) -> bool {
-    vm.memory
-        .need
-        .value()
-        .is_some_and(|need| gates::is_under_pressure(vm, need))
+    vm.memory.need.value().is_some_and(|need| gates::is_under_pressure(vm, need))
         || needs_more(vm, method, method.position - state.rise.lead(), 1.0)
 }
 
@@ -151,9 +133,7 @@ pub(crate) fn reclaimed(vm: &VmView, balloon: &BalloonState, max: Mib, now: Mome
         balloon.is_agents(vm) && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
     });
     let configured = Size::from(vm.configured_options.most_memory().min(max));
-    sizes.map_or(Size::ZERO, |(current, target)| {
-        (configured - current.max(target)).max(Size::ZERO)
-    })
+    sizes.map_or(Size::ZERO, |(current, target)| (configured - current.max(target)).max(Size::ZERO))
 }
 
 /// The memory above its configured size that the agent has given to a running guest, after its running change.
@@ -169,9 +149,7 @@ pub(crate) fn growth(vm: &VmView, balloon: &BalloonState, now: Moment) -> Size {
 
 /// The memory above its configured and its present size that a running VM can take with `deflate-on-oom`.
 pub(crate) fn deflatable(vm: &VmView, balloon: &BalloonState, now: Moment) -> Size {
-    let sizes = balloon
-        .size_and_target(vm, now)
-        .filter(|_| vm.memory.balloon.deflates_on_oom);
+    let sizes = balloon.size_and_target(vm, now).filter(|_| vm.memory.balloon.deflates_on_oom);
     let configured = Size::from(vm.configured_options.most_memory());
     sizes.map_or(Size::ZERO, |(current, target)| {
         (Size::from(vm.memory.configured) - configured.max(current).max(target)).max(Size::ZERO)

@@ -23,9 +23,7 @@ impl Evaluation<'_> {
         match &vm.memory.need {
             Reading::Known { value, at, .. } if is_followed && !value.includes_cache => {
                 let activity = activity(vm, method, want);
-                state
-                    .load_memory
-                    .record(value.need, *at, method.allocation, activity, self.now);
+                state.load_memory.record(value.need, *at, method.allocation, activity, self.now);
             }
             // A monitor that is busy for a moment has not ended the load.
             Reading::Unknown(_) if is_followed && vm.memory.allocated().get().is_none() => {}

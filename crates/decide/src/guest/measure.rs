@@ -39,9 +39,7 @@ pub(super) fn measure(
                 samples: samples(&usage, method, now),
                 read: reading_time(&vm.cpu.usage, now),
                 // If the VM is throttled in a tenth of the periods or more, the CPU limit limits its usage.
-                under_pressure: usage
-                    .throttled
-                    .is_some_and(|fraction| fraction.fraction() >= 0.1),
+                under_pressure: usage.throttled.is_some_and(|fraction| fraction.fraction() >= 0.1),
                 waiting: usage.waiting,
                 more_can_wait: usage.more_can_wait || limit_covers_vcpus(vm),
                 throttled: usage.throttled,
@@ -58,9 +56,7 @@ pub(super) fn measure(
             let by_shrink = has_pressure_from_shrink(vm, state.and_then(|it| it.undone), now);
             let by_balloon = vm.container.is_none()
                 && state.is_some_and(|state| {
-                    state
-                        .balloon
-                        .explains_reclaim(state.rise.read_before(read), read)
+                    state.balloon.explains_reclaim(state.rise.read_before(read), read)
                 });
             need.pressure &= !by_shrink && !by_balloon;
             if need.includes_cache {
@@ -71,11 +67,7 @@ pub(super) fn measure(
             let reported_need = need.need;
             let most = max_plausible_need(vm)?;
             let believed = reported_need.min(most);
-            let sample = Sample {
-                at: now,
-                span: Duration::ZERO,
-                value: believed.into(),
-            };
+            let sample = Sample { at: now, span: Duration::ZERO, value: believed.into() };
             let was_full = believed == reported_need && has_used_all(vm, most);
             Ok(Usage {
                 samples: vec![sample],
@@ -158,11 +150,7 @@ fn beside_method(usage: &CpuUsage, method: Method) -> Cores {
     if method.limits_cpu_time() {
         return Cores::ZERO;
     }
-    usage
-        .qemu_threads
-        .unwrap_or_default()
-        .saturating_sub(QEMU_THREADS)
-        + usage.polled
+    usage.qemu_threads.unwrap_or_default().saturating_sub(QEMU_THREADS) + usage.polled
 }
 
 /// The mean of `usage` that `method` must serve.
@@ -198,10 +186,8 @@ pub(super) fn ends_shortage(vm: &VmView, usage: &Usage, method: Method, has: Siz
                 && !memory.out_of_memory
                 && !is_full(Resource::Memory, need.0, has.0)
         });
-    (usage.under_pressure && !lacks_only_margin || uses_all).then(|| {
-        need.max(usage.least.into())
-            .max(has * UNMEASURED_NEED_FACTOR)
-    })
+    (usage.under_pressure && !lacks_only_margin || uses_all)
+        .then(|| need.max(usage.least.into()).max(has * UNMEASURED_NEED_FACTOR))
 }
 
 /// Whether each plugged vCPU runs or waits. The node cannot see how much more the guest needs then.
@@ -219,11 +205,7 @@ fn samples(usage: &CpuUsage, method: Method, now: Moment) -> Vec<Sample> {
     let from_the_last = usage.samples.iter().rev().map(|sample| {
         let end = at;
         at = at - sample.span;
-        Sample {
-            at: end,
-            span: sample.span,
-            value: sample.mean.saturating_sub(beside).into(),
-        }
+        Sample { at: end, span: sample.span, value: sample.mean.saturating_sub(beside).into() }
     });
     let mut samples: Vec<Sample> = from_the_last.collect();
     samples.reverse();
@@ -243,14 +225,8 @@ const BUSY: f64 = 0.9;
 
 /// The reason for a VM in which one thread uses a whole vCPU while others are idle: more vCPUs do not help it.
 pub(super) fn one_busy_thread(vm: &VmView, method: &UsableMethod) -> Option<Reason> {
-    let usage = vm
-        .cpu
-        .usage
-        .value()
-        .filter(|_| method.method.plugs_vcpus())?;
-    let busiest = usage
-        .busiest_vcpu
-        .filter(|busiest| busiest.fraction() >= BUSY)?;
+    let usage = vm.cpu.usage.value().filter(|_| method.method.plugs_vcpus())?;
+    let busiest = usage.busiest_vcpu.filter(|busiest| busiest.fraction() >= BUSY)?;
     let others = method.allocation - Cores::whole(1).into();
     let others_use = current_usage(vm, method.method) - Size(busiest.fraction());
     let others_have_capacity = others > Size::ZERO && others_use < others * 0.5;

@@ -63,13 +63,7 @@ impl Evaluation<'_> {
         let has = readings.allocation.get().map_or(Size::ZERO, Size::from);
         let within_size = has.min(vm.configured_options.most_memory().into());
         let occupied = Size::from(vm.memory.resident.get().unwrap_or_default());
-        let given = Size::from(
-            vm.memory
-                .balloon
-                .actual
-                .get()
-                .unwrap_or(vm.memory.configured),
-        );
+        let given = Size::from(vm.memory.balloon.actual.get().unwrap_or(vm.memory.configured));
         let minimum = match vm.power {
             Power::Running => vm.memory.auto_ballooning().minimum(),
             _ => None,

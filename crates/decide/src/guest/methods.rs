@@ -85,8 +85,7 @@ impl UsableMethod {
     /// The smallest stop of the method that gives the guest `size`. The present allocation is not rounded.
     pub(crate) fn stop_for(&self, size: Size) -> Size {
         let is_new = (size - self.allocation).0.abs() > 1e-6;
-        self.valid_sizes
-            .stop_at_least(if is_new { size + self.overhead() } else { size })
+        self.valid_sizes.stop_at_least(if is_new { size + self.overhead() } else { size })
     }
 
     /// The part of the allocation that is not for the guest.
@@ -116,10 +115,9 @@ impl UsableMethod {
     pub(crate) fn granted(&self, extra: Size) -> Size {
         match &self.valid_sizes {
             Stops::Every(_) | Stops::Around { .. } => self.allocation + extra,
-            Stops::Skipping { .. } | Stops::At { .. } => self
-                .valid_sizes
-                .stop_at_most(self.allocation + extra)
-                .max(self.allocation),
+            Stops::Skipping { .. } | Stops::At { .. } => {
+                self.valid_sizes.stop_at_most(self.allocation + extra).max(self.allocation)
+            }
         }
     }
 
@@ -153,10 +151,7 @@ impl UsableMethod {
 
 impl Methods {
     fn single_method(first: UsableMethod) -> Self {
-        Self {
-            first,
-            beyond: None,
-        }
+        Self { first, beyond: None }
     }
 
     /// Combines a `previous` method with the `present` one. A CPU limit or a balloon moves first, as with `auto`.
@@ -211,9 +206,7 @@ impl Methods {
             let more = Size::from(max(dimms)) - dimms.position;
             dimms.grow_at_most = dimms.grow_at_most.min(more.max(Size::ZERO));
             if more < dimms.grain() {
-                dimms
-                    .no_grow
-                    .get_or_insert(MethodObstacle::MemoryInBalloon.into());
+                dimms.no_grow.get_or_insert(MethodObstacle::MemoryInBalloon.into());
             }
         }
         self
@@ -221,11 +214,7 @@ impl Methods {
 
     /// The method that moves the VM towards `size`.
     pub(crate) fn method_towards(&self, size: Size) -> &UsableMethod {
-        if size > self.first.allocation {
-            self.method_for_growth()
-        } else {
-            &self.first
-        }
+        if size > self.first.allocation { self.method_for_growth() } else { &self.first }
     }
 
     /// The method for the next scale-up.
@@ -330,10 +319,7 @@ fn cpu_methods(
                     Ok(Methods::single_method(vcpus))
                 }
                 // The CPU limit moves up to the plugged vCPUs. Beyond them, the VM needs more vCPUs first.
-                vcpus => Ok(Methods {
-                    first: cpu_limit,
-                    beyond: vcpus.ok(),
-                }),
+                vcpus => Ok(Methods { first: cpu_limit, beyond: vcpus.ok() }),
             }
         }
         CpuMethod::Vcpus | CpuMethod::Auto
@@ -351,11 +337,7 @@ fn cpu_methods(
 fn within_cpu_limit(mut method: UsableMethod, vm: &VmView) -> UsableMethod {
     let mut cpu_limit = vm.cpu.limit.get().flatten();
     // A limit that the agent set follows the CPUs, up to the configured limit: see `previous_method`.
-    if vm
-        .set_by_agent
-        .iter()
-        .any(|method| method.limits_cpu_time())
-    {
+    if vm.set_by_agent.iter().any(|method| method.limits_cpu_time()) {
         cpu_limit = cpu_limit
             .zip(vm.configured_options.cpulimit)
             .map(|(now, configured_size)| now.max(configured_size));
@@ -364,9 +346,7 @@ fn within_cpu_limit(mut method: UsableMethod, vm: &VmView) -> UsableMethod {
         let more = Size::from(Cores::whole(cpu_limit.ceil())) - method.allocation;
         method.grow_at_most = method.grow_at_most.min(more);
         if more <= Size::ZERO && method.no_grow.is_none() {
-            method.no_grow = Some(Reason::from(MethodObstacle::Cpulimit(Amount::Cpu(
-                cpu_limit,
-            ))));
+            method.no_grow = Some(Reason::from(MethodObstacle::Cpulimit(Amount::Cpu(cpu_limit))));
         }
     }
     method
@@ -380,9 +360,7 @@ fn above_balloon_minimum(mut dimms: UsableMethod, vm: &VmView) -> UsableMethod {
     let configured = vm.memory.balloon.configured.or(deleted);
     if let Some(least) = configured.filter(|least| Mib::ZERO < *least && *least < all) {
         let in_balloon = dimms.position - dimms.allocation;
-        let lowest = dimms
-            .valid_sizes
-            .stop_at_least(Size::from(least) - in_balloon);
+        let lowest = dimms.valid_sizes.stop_at_least(Size::from(least) - in_balloon);
         let spare = (dimms.allocation - lowest).max(Size::ZERO);
         dimms.shrink_at_most = dimms.shrink_at_most.min(spare);
         if spare == Size::ZERO && dimms.no_shrink.is_none() {
@@ -412,10 +390,7 @@ fn memory_methods(
         MemoryMethod::Balloon | MemoryMethod::VirtioMem => balloon().map(Methods::single_method),
         MemoryMethod::Dimm => dimms().map(Methods::single_method),
         MemoryMethod::Auto => match (balloon(), dimms()) {
-            (Ok(first), beyond) => Ok(Methods {
-                first,
-                beyond: beyond.ok(),
-            }),
+            (Ok(first), beyond) => Ok(Methods { first, beyond: beyond.ok() }),
             (Err(_), Ok(dimms)) => Ok(Methods::single_method(dimms)),
             (Err(why), Err(_)) => Err(why),
         },

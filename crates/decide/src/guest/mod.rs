@@ -126,9 +126,7 @@ pub(crate) fn proposals(
         });
         let own =
             selected.map(|own| users.map_or(Cow::Borrowed(own), |users| own.with_limits(users)));
-        let own = own
-            .as_ref()
-            .map(|own| own.for_guest(&vm.configured_options));
+        let own = own.as_ref().map(|own| own.for_guest(&vm.configured_options));
         let managed = own.as_ref().map(|own| Evaluation {
             shrinks_always,
             has_range: own.has_memory_range(&vm.configured_options),
@@ -233,10 +231,7 @@ impl<'a> Evaluation<'a> {
                     let allowed = self.allowance(vm, &methods, &need, learned);
                     (Some(need), allowed)
                 }
-                Err(why) => (
-                    None,
-                    self.only_limits(vm, &methods, Reason::Unmeasured { why }),
-                ),
+                Err(why) => (None, self.only_limits(vm, &methods, Reason::Unmeasured { why })),
             },
             Err(reason) => {
                 let saturated = self.saturated_without_method(vm, resource, &reason);

@@ -27,10 +27,7 @@ impl Evaluation<'_> {
         let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
             return;
         };
-        let reason = Reason::GuestIgnores {
-            plugged: ignored.plugged,
-            running: ignored.running,
-        };
+        let reason = Reason::GuestIgnores { plugged: ignored.plugged, running: ignored.running };
         allowed.vcpus.are_left_offline = true;
         allowed.offer.adjustment = None;
 
@@ -42,10 +39,7 @@ impl Evaluation<'_> {
             && vm.set_by_agent.contains(&Method::Vcpus)
             && self.check_obstacles(vm, &method, false, learned).is_ok();
         if method.position > kept && can_unplug {
-            let all = UsableMethod {
-                allocation: method.position,
-                ..method
-            };
+            let all = UsableMethod { allocation: method.position, ..method };
             return allowed.permit(Step::new(all, kept), reason);
         }
 

@@ -55,9 +55,7 @@ pub(super) fn settings_for_return(
         Resource::Cpu => for_cpu(vm, own),
         Resource::Memory => for_memory(vm, own, &state.balloon),
     };
-    let was_just_changed = state
-        .last_change
-        .is_some_and(|at| snapshot.at.since(at) < FILES_FOLLOW);
+    let was_just_changed = state.last_change.is_some_and(|at| snapshot.at.since(at) < FILES_FOLLOW);
     if settings.is_none() && !was_just_changed && is_size_known(vm, snapshot) {
         *was_automatic = Some(false);
     }
@@ -80,11 +78,7 @@ fn is_size_known(vm: &VmView, snapshot: &Snapshot) -> bool {
         Power::Running => {
             // The balloon of a rebooting guest is empty until its driver runs.
             let boots = vm.kind() == GuestKind::Qemu
-                && vm
-                    .can
-                    .balloon
-                    .obstacle()
-                    .is_some_and(|cause| !cause.is_ordinary());
+                && vm.can.balloon.obstacle().is_some_and(|cause| !cause.is_ordinary());
             vm.memory.allocated().get().is_some() && vm.cpu.vcpus.get().is_some() && !boots
         }
         Power::Suspended(_) | Power::Unknown(_) => false,
@@ -100,13 +94,9 @@ fn is_size_known(vm: &VmView, snapshot: &Snapshot) -> bool {
 }
 
 fn for_cpu(vm: &VmView, own: Option<&VmSettings>) -> Option<VmSettings> {
-    let most = own.map_or(Size::INFINITE, |own| {
-        Limits::new(own, &vm.configured_options).cpu_max.into()
-    });
-    let set = vm
-        .set_by_agent
-        .iter()
-        .filter(|method| method.resource() == Resource::Cpu);
+    let most =
+        own.map_or(Size::INFINITE, |own| Limits::new(own, &vm.configured_options).cpu_max.into());
+    let set = vm.set_by_agent.iter().filter(|method| method.resource() == Resource::Cpu);
     let reduced = set
         .filter_map(|method| vm.method(*method))
         .filter(|state| is_below(state, configured_position(vm, state).min(most)));
@@ -125,22 +115,15 @@ fn for_cpu(vm: &VmView, own: Option<&VmSettings>) -> Option<VmSettings> {
 fn for_memory(vm: &VmView, own: Option<&VmSettings>, balloon: &BalloonState) -> Option<VmSettings> {
     let configured = vm.configured_options.most_memory();
     let size = own.map_or(configured, |own| {
-        Limits::new(own, &vm.configured_options)
-            .memory_max
-            .min(configured)
+        Limits::new(own, &vm.configured_options).memory_max.min(configured)
     });
-    let set = vm
-        .set_by_agent
-        .iter()
-        .filter(|method| method.resource() == Resource::Memory);
+    let set = vm.set_by_agent.iter().filter(|method| method.resource() == Resource::Memory);
     let mut states = set.filter_map(|method| vm.method(*method));
     let is_reduced = states.any(|state| {
         is_below(state, size.into())
             || Size::from(size_at_start(vm)) + state.stops.finest_step() <= size.into()
     });
-    let has_lower_target = balloon
-        .outgrown_target(vm)
-        .is_some_and(|target| target < size);
+    let has_lower_target = balloon.outgrown_target(vm).is_some_and(|target| target < size);
     (balloon.is_agents(vm) && is_reduced || has_lower_target).then(|| {
         let mut settings = built_in(own);
         settings.memory.max = Some(size);
@@ -172,11 +155,7 @@ pub(super) fn configured_position(vm: &VmView, state: &MethodState) -> Size {
     match state.method.resource() {
         Resource::Cpu => {
             let limit = own.cpulimit.map_or(Size::INFINITE, Size::from);
-            state
-                .method
-                .configured_limit(own)
-                .min(limit)
-                .min(state.reach.into())
+            state.method.configured_limit(own).min(limit).min(state.reach.into())
         }
         Resource::Memory => own.most_memory().into(),
     }

@@ -65,12 +65,8 @@ impl Evaluation<'_> {
         let is_cut = |hold: ManualEditHold| hold.forbids(true);
         if !method.grows_to(max)
             || next.no_grow.is_some()
-            || learned
-                .backs_off_until(vm.id, next.method, true, self.now)
-                .is_some()
-            || learned
-                .manual_edit_hold(vm.id, resource, self.now, is_cut)
-                .is_some()
+            || learned.backs_off_until(vm.id, next.method, true, self.now).is_some()
+            || learned.manual_edit_hold(vm.id, resource, self.now, is_cut).is_some()
             || self.used_up_budget(vm, resource).is_some()
         {
             outlook.grows_at = None;
@@ -97,9 +93,7 @@ impl Evaluation<'_> {
                 shrink.watch_first = true;
             }
             // The policy knows only the lowest minimum of the schedule, and the smallest step of the method.
-            let min = self
-                .scheduled_minimum(vm, methods, shrink.not_before)
-                .unwrap_or(min);
+            let min = self.scheduled_minimum(vm, methods, shrink.not_before).unwrap_or(min);
             shrink.to = method.amount(method.valid_sizes.stop_at_least(min.max(shrink.to.into())));
             method.shrinks_to(min).then_some(shrink)
         });

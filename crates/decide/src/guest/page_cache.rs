@@ -15,9 +15,7 @@ use crate::tuning::TUNING;
 
 /// The reads per second of a guest whose cache is too small.
 pub(super) fn many_misses(vm: &VmView) -> Option<Mib> {
-    vm.memory
-        .cache_misses
-        .filter(|reads| *reads >= MANY_CACHE_MISSES)
+    vm.memory.cache_misses.filter(|reads| *reads >= MANY_CACHE_MISSES)
 }
 
 /// Adds the reads of this tick to the time in which the guest keeps its cache.
@@ -54,10 +52,7 @@ impl Evaluation<'_> {
         }
         let configured_size = vm.configured_options.most_memory();
         let most = Size::from(configured_size.min(self.limits(vm, method).memory_max));
-        Some((
-            until,
-            method.valid_sizes.stop_at_most(most.min(method.reach)),
-        ))
+        Some((until, method.valid_sizes.stop_at_most(most.min(method.reach))))
     }
 
     /// Keeps the policy from taking a cache that was too small recently.
@@ -97,10 +92,7 @@ impl Evaluation<'_> {
             return None;
         }
         let size = size_for_cache(vm, method, method.allocation * TUNING.shortage_growth, most);
-        Some(size.map_or(CacheWish::NoCapacity, |size| CacheWish::Spare {
-            size,
-            reads,
-        }))
+        Some(size.map_or(CacheWish::NoCapacity, |size| CacheWish::Spare { size, reads }))
     }
 }
 

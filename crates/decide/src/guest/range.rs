@@ -29,10 +29,7 @@ pub(super) fn as_configured(
         && let Some(cpu_limit) = vm.configured_options.unprepared().cpulimit
     {
         // The agent only raises the CPU limit.
-        let least = own
-            .cpu
-            .min
-            .map_or(cpu_limit, |_| limits.cpu_min.max(cpu_limit));
+        let least = own.cpu.min.map_or(cpu_limit, |_| limits.cpu_min.max(cpu_limit));
         limits.cpu_min = least.min(limits.cpu_max);
     }
     if method.method.moves_balloon() && vm.memory.balloon.deflates_on_oom {
@@ -93,14 +90,9 @@ impl Range {
                     && self.top >= method.valid_sizes.stop_at_most(method.reach),
             }
         } else if beyond_top {
-            Reason::AtCeiling {
-                ceiling: method.amount(self.top),
-                wants: method.amount(wanted),
-            }
+            Reason::AtCeiling { ceiling: method.amount(self.top), wants: method.amount(wanted) }
         } else if wanted <= self.bottom - method.least_step_down() {
-            Reason::AtMin {
-                min: method.amount(self.bottom),
-            }
+            Reason::AtMin { min: method.amount(self.bottom) }
         } else {
             Reason::Fits
         }
@@ -136,9 +128,7 @@ impl Range {
         (below || method.shrinks_to(self.top)).then(|| Reason::OutsideLimits {
             min: method.amount(self.bottom),
             max: method.amount(self.top),
-            window: current
-                .window_that_limits(method.method.resource(), below)
-                .map(str::to_owned),
+            window: current.window_that_limits(method.method.resource(), below).map(str::to_owned),
         })
     }
 }

@@ -55,10 +55,8 @@ impl Evaluation<'_> {
             && self.widest.memory_max > vm.memory.configured
             && matches!(vm.can.virtio_mem, Some(Capability::Now { .. }));
         let windows = self.current.windows.iter();
-        let windows = windows.map(|(window, until)| OpenWindow {
-            name: window.name.clone(),
-            until: *until,
-        });
+        let windows =
+            windows.map(|(window, until)| OpenWindow { name: window.name.clone(), until: *until });
         Standing {
             priority: settings.priority,
             is_selected: self.is_selected,

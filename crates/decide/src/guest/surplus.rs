@@ -75,11 +75,7 @@ impl Unused {
 
     /// The size to which other guests can reduce this one now; infinite if they cannot.
     pub(super) fn offered(&self) -> Size {
-        if self.is_offered {
-            self.size
-        } else {
-            Size::INFINITE
-        }
+        if self.is_offered { self.size } else { Size::INFINITE }
     }
 }
 
@@ -94,15 +90,8 @@ impl Evaluation<'_> {
         peak: Size,
     ) -> Size {
         let resting_size = self.resting_size(vm, method, Size::INFINITE);
-        let size = self
-            .size_for_need(vm, peak)
-            .max(from)
-            .max(resting_size.unwrap_or_default());
-        if size < Size::INFINITE {
-            method.stop_for(size)
-        } else {
-            size
-        }
+        let size = self.size_for_need(vm, peak).max(from).max(resting_size.unwrap_or_default());
+        if size < Size::INFINITE { method.stop_for(size) } else { size }
     }
 
     /// The size with headroom for a guest that has this `need`. Infinite with a policy program.
@@ -118,10 +107,7 @@ impl Evaluation<'_> {
 
     /// Whether the guest's need for memory is rising, so that nothing is taken from it.
     pub(super) fn rises(&self, vm: &VmView, learned: &Learned) -> bool {
-        learned
-            .state(vm.id, Resource::Memory)
-            .rise
-            .goes_on(self.now)
+        learned.state(vm.id, Resource::Memory).rise.goes_on(self.now)
     }
 
     /// The surplus beyond the `need`, as far as the guest can give it up now. No cooldown and no watch time delays that.

@@ -57,9 +57,8 @@ impl Evaluation<'_> {
         let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
             return;
         };
-        let keeps = method
-            .configured_size(vm)
-            .min(Cores::whole(self.widest.cpu_max.floor()).into());
+        let keeps =
+            method.configured_size(vm).min(Cores::whole(self.widest.cpu_max.floor()).into());
         let more = method.allocation + method.grain();
         let is_reduced = more <= keeps;
         // One more vCPU for a moment is safer than a lost one, so only a maximum of the admin forbids it.

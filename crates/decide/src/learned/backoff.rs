@@ -39,8 +39,7 @@ impl Failures {
 
     /// The time of the last failure, unless it has expired at `now`.
     pub(crate) fn last(&self, now: Moment) -> Option<Moment> {
-        self.last
-            .filter(|at| now.since(*at) <= FAILURES_EXPIRE_AFTER)
+        self.last.filter(|at| now.since(*at) <= FAILURES_EXPIRE_AFTER)
     }
 
     /// Whether the method has failed more than once in a row, and these failures have not expired at `now`.

@@ -91,12 +91,7 @@ enum Deflation {
 
 impl Target {
     fn new(size: Mib, set_by: SetBy) -> Self {
-        Self {
-            size,
-            set_by,
-            cause: None,
-            is_lasting: false,
-        }
+        Self { size, set_by, cause: None, is_lasting: false }
     }
 
     /// A target that a later version has stored can have an unknown reason. The agent then guesses.
@@ -115,9 +110,7 @@ impl BalloonState {
     /// What was seen of `vm`, unless it has been started again since.
     fn seen_of(&self, vm: &VmView) -> Option<Seen> {
         self.seen.filter(|seen| {
-            vm.uptime
-                .get()
-                .is_none_or(|uptime| uptime + TUNING.at_rest >= seen.uptime)
+            vm.uptime.get().is_none_or(|uptime| uptime + TUNING.at_rest >= seen.uptime)
         })
     }
 
@@ -212,11 +205,8 @@ impl BalloonState {
         } else {
             to
         };
-        let leads_away = if change.grows() {
-            size > seen.configured
-        } else {
-            size < seen.configured
-        };
+        let leads_away =
+            if change.grows() { size > seen.configured } else { size < seen.configured };
         let cause = if leads_away {
             Some(change.reason.cause().clone())
         } else {
@@ -280,25 +270,15 @@ impl BalloonState {
         // Under a lock, a new process can be the backup of a stopped VM.
         let starts = boots(vm) && vm.lock.is_none();
         let last = seen.map(|seen| seen.size).or(starts.then_some(all));
-        let current = if balloon.device {
-            vm.memory.allocated().get().or(last)?
-        } else {
-            all
-        };
+        let current = if balloon.device { vm.memory.allocated().get().or(last)? } else { all };
 
         // At a boot, the balloon is empty until the driver runs. Linux does not touch that memory meanwhile.
-        let emptied = seen.filter(|_| current == all).map(|seen| {
-            if seen.size == current {
-                seen.since
-            } else {
-                seen.at
-            }
-        });
+        let emptied = seen
+            .filter(|_| current == all)
+            .map(|seen| if seen.size == current { seen.since } else { seen.at });
         let reboots = emptied.is_some_and(|at| now.since(at) < MemoryDemand::BOOT);
         let falls = last > Some(current)
-            || seen
-                .and_then(|seen| seen.fell)
-                .is_some_and(|at| now.since(at) < TUNING.at_rest * 2)
+            || seen.and_then(|seen| seen.fell).is_some_and(|at| now.since(at) < TUNING.at_rest * 2)
             || (boots(vm) || reboots) && !balloon.is_filled_at_boot;
         let known = seen.and(self.target.as_ref()).map(|target| target.size);
         let has_deflated = seen.is_some() && self.has_deflated();
@@ -307,13 +287,9 @@ impl BalloonState {
             .filter(|target| falls && *target < current && !has_deflated);
         let requested = vm.memory.requested_size().filter(|size| *size > current);
         let higher = seen.and(self.rises_to(now)).max(requested);
-        let running = vm
-            .running_changes
-            .iter()
-            .rfind(|change| change.method.moves_balloon());
-        let target = running.map_or(higher.or(lower).unwrap_or(current).into(), |change| {
-            change.to.into()
-        });
+        let running = vm.running_changes.iter().rfind(|change| change.method.moves_balloon());
+        let target =
+            running.map_or(higher.or(lower).unwrap_or(current).into(), |change| change.to.into());
         Some((current.into(), target))
     }
 
@@ -327,11 +303,7 @@ impl BalloonState {
         let is_shrinking = running
             .any(|change| change.method.moves_balloon() && change.to.value() < change.from.value());
         let is_booting = self.seen.is_some_and(|seen| seen.inflates_after_boot);
-        if target > current || is_booting && !is_shrinking {
-            target - current
-        } else {
-            Size::ZERO
-        }
+        if target > current || is_booting && !is_shrinking { target - current } else { Size::ZERO }
     }
 
     /// Whether the balloon of `vm` is on its way to a lower target, also to one that the agent does not know.
@@ -345,25 +317,20 @@ impl BalloonState {
 
     /// The target of the agent's last scale-up, while the size is still on its way there.
     pub(crate) fn rises_to(&self, now: Moment) -> Option<Mib> {
-        let seen = self
-            .seen
-            .filter(|seen| seen.is_raised && now.since(seen.since) < TUNING.at_rest)?;
+        let seen =
+            self.seen.filter(|seen| seen.is_raised && now.since(seen.since) < TUNING.at_rest)?;
         Some(self.target.as_ref()?.size).filter(|target| seen.size < *target)
     }
 
     /// The size that `vm` had before somebody else lowered its balloon, and the least that it is known to come to.
     pub(crate) fn lowered_by_others(&self, vm: &VmView) -> Option<(Mib, Mib)> {
         let seen = self.seen_of(vm)?;
-        Some((
-            seen.lowered_from?,
-            self.target.as_ref()?.size.min(seen.size),
-        ))
+        Some((seen.lowered_from?, self.target.as_ref()?.size.min(seen.size)))
     }
 
     /// Whether the target of the balloon is still below the memory that the guest has taken.
     pub(crate) fn has_deflated(&self) -> bool {
-        self.seen
-            .is_some_and(|seen| matches!(seen.deflation, Deflation::Confirmed(_)))
+        self.seen.is_some_and(|seen| matches!(seen.deflation, Deflation::Confirmed(_)))
     }
 
     /// The agent's target, if `vm` has taken more than that with `deflate-on-oom`. The balloon driver goes back to this target at the
@@ -396,14 +363,11 @@ impl BalloonState {
 
     /// The time for which the size has not changed.
     pub(crate) fn rested(&self, now: Moment) -> Duration {
-        self.seen
-            .map_or(Duration::ZERO, |seen| now.since(seen.since))
+        self.seen.map_or(Duration::ZERO, |seen| now.since(seen.since))
     }
 
     pub(crate) fn set_by(&self) -> SetBy {
-        self.target
-            .as_ref()
-            .map_or(SetBy::Unknown, |target| target.set_by)
+        self.target.as_ref().map_or(SetBy::Unknown, |target| target.set_by)
     }
 
     /// Whether an agent, and not an admin or pvestatd, has set the memory size of `vm`: this one, or by the records of the cluster an
@@ -422,17 +386,8 @@ impl BalloonState {
 
     /// Whether the agent's last shrink below the configured size was for the scale-up of another guest.
     pub(crate) fn was_reclaimed_for_growth(&self) -> bool {
-        let reason = self
-            .target
-            .as_ref()
-            .and_then(|target| target.cause.as_ref());
-        matches!(
-            reason,
-            Some(Reason::ReclaimedForNode {
-                cause: Some(ReclaimCause::Growth),
-                ..
-            })
-        )
+        let reason = self.target.as_ref().and_then(|target| target.cause.as_ref());
+        matches!(reason, Some(Reason::ReclaimedForNode { cause: Some(ReclaimCause::Growth), .. }))
     }
 
     /// Whether the agent has set a size that the file is to get.
@@ -460,10 +415,7 @@ impl BalloonState {
             set_by: target.set_by,
             reason: target.cause.clone(),
             awaits_file: target.is_lasting
-                && size_for_file(vm, target.size)
-                    .0
-                    .abs_diff(size_at_start(vm).0)
-                    >= BALLOON_STEP.0,
+                && size_for_file(vm, target.size).0.abs_diff(size_at_start(vm).0) >= BALLOON_STEP.0,
         })
     }
 }
@@ -494,10 +446,8 @@ impl Seen {
             self.is_raised = false;
         } else if size > self.size {
             self.rose = Some(now);
-            self.in_doubt = self
-                .in_doubt
-                .filter(|at| now.since(*at) < TUNING.at_rest * 2)
-                .and(Some(now));
+            self.in_doubt =
+                self.in_doubt.filter(|at| now.since(*at) < TUNING.at_rest * 2).and(Some(now));
         }
         // A time in the future comes from a clock that was set back.
         if size != self.size || self.since > now {
@@ -531,10 +481,8 @@ fn first_target(vm: &VmView, size: Mib, stored: Option<Target>) -> Target {
 
 /// The targets of the changes of memory that have not ended.
 fn running_targets(vm: &VmView) -> impl Iterator<Item = Mib> {
-    let running = vm
-        .running_changes
-        .iter()
-        .filter(|change| change.method.resource() == Resource::Memory);
+    let running =
+        vm.running_changes.iter().filter(|change| change.method.resource() == Resource::Memory);
     running.map(|change| Size::from(change.to).to_mib())
 }
 
@@ -550,9 +498,7 @@ pub(crate) fn boots(vm: &VmView) -> bool {
 /// The size in the file, which Proxmox VE gives to the guest at a start (QemuServer.pm: vm_start_nolock).
 pub(crate) fn size_at_start(vm: &VmView) -> Mib {
     let balloon = vm.memory.balloon.configured;
-    balloon
-        .filter(|size| *size > Mib::ZERO)
-        .unwrap_or(vm.memory.configured)
+    balloon.filter(|size| *size > Mib::ZERO).unwrap_or(vm.memory.configured)
 }
 
 /// Whether `vm` boots with less than its `memory` by its configured options.
@@ -568,9 +514,5 @@ pub(crate) fn size_for_file(vm: &VmView, size: Mib) -> Mib {
     } else {
         size
     };
-    if vm.memory.virtio_mem.is_some() {
-        size.min(vm.memory.configured)
-    } else {
-        size
-    }
+    if vm.memory.virtio_mem.is_some() { size.min(vm.memory.configured) } else { size }
 }

@@ -40,10 +40,7 @@ impl Boots {
         let Some(uptime) = vm.uptime.get().filter(|_| vm.container.is_none()) else {
             return;
         };
-        self.measured = self
-            .measured
-            .filter(|before| *before <= uptime)
-            .map(|_| uptime);
+        self.measured = self.measured.filter(|before| *before <= uptime).map(|_| uptime);
         match vm.can.balloon.obstacle() {
             None => {
                 self.silent_since = None;
@@ -79,8 +76,7 @@ impl Boots {
 
     fn is_steady(&mut self, vm: &VmView, uptime: Duration) -> bool {
         let peak = vm.memory.peak.unwrap_or_default();
-        self.growing
-            .take_if(|(last, at)| *at > uptime || peak >= *last + NOTABLE);
+        self.growing.take_if(|(last, at)| *at > uptime || peak >= *last + NOTABLE);
         let (_, since) = *self.growing.get_or_insert((peak, uptime));
         vm.resumed || uptime >= MemoryDemand::BOOT.min(since + STEADY)
     }

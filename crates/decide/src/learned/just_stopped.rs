@@ -17,8 +17,7 @@ impl JustStopped {
             !running.contains_key(vm) && at <= now && now.since(at) < TUNING.restarts_within
         });
         let stopped = self.0.values().map(|(size, _)| *size).sum();
-        self.0
-            .extend(running.iter().map(|(vm, size)| (*vm, (*size, None))));
+        self.0.extend(running.iter().map(|(vm, size)| (*vm, (*size, None))));
         stopped
     }
 }

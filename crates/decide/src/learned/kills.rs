@@ -66,9 +66,8 @@ impl Kills {
         max: Size,
     ) -> bool {
         self.record_steady_peak(usage, rise, now);
-        let has_rested = self
-            .calm
-            .is_some_and(|(first, last)| last.since(first) >= TUNING.rise_lasts);
+        let has_rested =
+            self.calm.is_some_and(|(first, last)| last.since(first) >= TUNING.rise_lasts);
         let since = self.calm.map_or(now, |(since, _)| since);
         self.calm = (!rise.goes_on(now)).then_some((since, now));
         let dropped = self.dropped_from_full(usage, allocation, has_rested)
@@ -84,11 +83,7 @@ impl Kills {
         };
         if killed {
             // Only a kill at the maximum shows that the maximum is too low.
-            let most = if allocation < max * FULL {
-                max
-            } else {
-                Size::INFINITE
-            };
+            let most = if allocation < max * FULL { max } else { Size::INFINITE };
             self.growth = Some((now, most.min(allocation * TUNING.shortage_growth)));
         }
         self.growth = self.growth.filter(|(at, size)| {
@@ -106,9 +101,7 @@ impl Kills {
         allocation: Size,
         configured: Size,
     ) {
-        self.is_idle = self
-            .growth
-            .is_some_and(|(at, _)| now.since(at) > TUNING.idle_growth_waits)
+        self.is_idle = self.growth.is_some_and(|(at, _)| now.since(at) > TUNING.idle_growth_waits)
             && self.calm.is_some()
             && usage.need() < allocation * (TUNING.full_before_kill.0 - TUNING.drop_of_kill.0);
         if self.is_idle && allocation * FULL > configured {
@@ -129,8 +122,7 @@ impl Kills {
 
     /// Notes that the node has refused growth. The size after a kill is a past peak, and a guest that waits for it gives up no memory.
     pub(crate) fn record_refusal(&mut self, now: Moment) {
-        self.growth
-            .take_if(|(at, _)| now.since(*at) >= TUNING.refused_growth_waits);
+        self.growth.take_if(|(at, _)| now.since(*at) >= TUNING.refused_growth_waits);
     }
 
     /// The size for the guest after a recent kill, until the guest has it.
@@ -140,8 +132,7 @@ impl Kills {
 
     fn record_steady_peak(&mut self, usage: &Usage, rise: &Rise, now: Moment) {
         let need = usage.need();
-        self.steady_peak
-            .take_if(|(_, at)| *at > now || now.since(*at) > TUNING.steady_peak_counts);
+        self.steady_peak.take_if(|(_, at)| *at > now || now.since(*at) > TUNING.steady_peak_counts);
         if rise.speed() < TUNING.small_step.into()
             && self.steady_peak.is_none_or(|(peak, _)| need >= peak)
         {
@@ -179,9 +170,7 @@ impl Kills {
         // The node does not see memory that the guest's kernel reserves without writing to it.
         let spike = Size::from(usage.spike.unwrap_or_default());
         // A peak that the guest has held was a job that fitted, and has ended.
-        let was_held = self
-            .steady_peak
-            .is_some_and(|(peak, _)| spike <= peak + reserve);
+        let was_held = self.steady_peak.is_some_and(|(peak, _)| spike <= peak + reserve);
         let has_fitted = has_rested && held - before >= TUNING.still_free.into();
         held == allocation
             && (!has_fitted && dropped_from(before, reserve)

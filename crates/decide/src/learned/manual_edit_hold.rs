@@ -30,10 +30,7 @@ impl ManualEditHold {
 
     /// The reason for the verdict of `resource`.
     pub(crate) fn reason(self, resource: Resource) -> Reason {
-        Reason::HeldByHand {
-            value: resource.amount(self.value),
-            until: self.until(),
-        }
+        Reason::HeldByHand { value: resource.amount(self.value), until: self.until() }
     }
 
     fn until(self) -> Moment {

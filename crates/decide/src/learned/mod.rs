@@ -152,14 +152,11 @@ impl Learned {
     pub(super) fn note_arrivals(&mut self, snapshot: &Snapshot) {
         let arrived = &snapshot.host.demand.arrived;
         let is_examined = |vm: &VmId| snapshot.vms.get(vm).is_some_and(|vm| vm.resumed);
-        self.arrived
-            .retain(|vm| arrived.contains(vm) || is_examined(vm));
+        self.arrived.retain(|vm| arrived.contains(vm) || is_examined(vm));
         for vm in arrived {
             if self.arrived.insert(*vm) {
                 for resource in Resource::ALL {
-                    self.state_mut(*vm, resource)
-                        .was_automatic
-                        .take_if(|was| !*was);
+                    self.state_mut(*vm, resource).was_automatic.take_if(|was| !*was);
                 }
             }
         }
@@ -230,10 +227,7 @@ impl Learned {
         during: std::ops::RangeInclusive<Moment>,
         time: impl Fn(&ResourceLearned) -> Option<Moment>,
     ) -> bool {
-        let mut waits = self
-            .vms
-            .keys()
-            .filter_map(|vm| time(self.state(*vm, Resource::Memory)));
+        let mut waits = self.vms.keys().filter_map(|vm| time(self.state(*vm, Resource::Memory)));
         waits.any(|at| during.contains(&at))
     }
 
@@ -247,8 +241,7 @@ impl Learned {
     /// Stores whether a command `commits` memory now. Returns whether one has done so in the last minutes.
     pub(super) fn follows_command(&mut self, commits: bool, now: Moment) -> bool {
         self.committed = commits.then_some(now).or(self.committed);
-        self.committed
-            .is_some_and(|at| at <= now && now.since(at) < VmView::LONGEST_BOOT)
+        self.committed.is_some_and(|at| at <= now && now.since(at) < VmView::LONGEST_BOOT)
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if repeated failures start one now.
@@ -299,11 +292,7 @@ impl Learned {
             for resource in [&mut vm.cpu, &mut vm.memory] {
                 resource.last_change = resource.last_change.map(|at| at.min(now));
                 resource.refused = resource.refused.map(|at| at.min(now));
-                for minute in resource
-                    .changes
-                    .iter_mut()
-                    .rev()
-                    .take_while(|at| **at > now.minute())
+                for minute in resource.changes.iter_mut().rev().take_while(|at| **at > now.minute())
                 {
                     *minute = now.minute();
                 }
@@ -360,15 +349,9 @@ impl Learned {
     /// The guests that the agent can have left below their configured size. A snapshot must have those of this node also after they
     /// have opted out.
     pub fn possibly_reduced(&self) -> impl Iterator<Item = VmId> {
-        let is_open = |vm: &VmLearned| {
-            [&vm.cpu, &vm.memory]
-                .iter()
-                .any(|it| it.was_automatic != Some(false))
-        };
-        self.vms
-            .iter()
-            .filter(move |(_, vm)| is_open(vm))
-            .map(|(id, _)| *id)
+        let is_open =
+            |vm: &VmLearned| [&vm.cpu, &vm.memory].iter().any(|it| it.was_automatic != Some(false));
+        self.vms.iter().filter(move |(_, vm)| is_open(vm)).map(|(id, _)| *id)
     }
 
     /// Restores the cooldowns and failures of `vm` from `later`, which was stored after the rest. The policies keep
@@ -418,13 +401,10 @@ impl Learned {
                 let policy = resource.policy.as_ref();
                 policy.is_some_and(|policy| !policy.knows_peaks())
             };
-            let both = [
-                (Resource::Cpu, lacks(&state.cpu)),
-                (Resource::Memory, lacks(&state.memory)),
-            ];
+            let both =
+                [(Resource::Cpu, lacks(&state.cpu)), (Resource::Memory, lacks(&state.memory))];
             let vm = *vm;
-            both.into_iter()
-                .filter_map(move |(resource, lacks)| lacks.then_some((vm, resource)))
+            both.into_iter().filter_map(move |(resource, lacks)| lacks.then_some((vm, resource)))
         };
         self.vms.iter().flat_map(both)
     }

@@ -50,20 +50,12 @@ impl OfflineVcpus {
 
     /// Whether the agent may plug a vCPU that the guest does not need.
     pub(crate) fn may_test(&self, now: Moment) -> bool {
-        self.ignored
-            .is_none_or(|last| now.since(last.at) >= TEST_AGAIN_AFTER)
+        self.ignored.is_none_or(|last| now.since(last.at) >= TEST_AGAIN_AFTER)
     }
 
     fn note_ignored(&mut self, plugged: u32, running: u32, at: Moment) {
-        let earlier = self
-            .ignored
-            .map_or(0, |last| last.earlier.saturating_add(1));
-        self.ignored = Some(IgnoredPlug {
-            plugged,
-            running,
-            at,
-            earlier,
-        });
+        let earlier = self.ignored.map_or(0, |last| last.earlier.saturating_add(1));
+        self.ignored = Some(IgnoredPlug { plugged, running, at, earlier });
         self.comes_back.take_if(|comes_back| *comes_back);
     }
 
@@ -90,10 +82,7 @@ impl OfflineVcpus {
         };
         let running = plugged.saturating_sub(vm.cpu.idle).max(1);
         let is_settled = vm.running_changes.is_empty();
-        let configured = vm
-            .configured_options
-            .vcpus
-            .unwrap_or(vm.configured_options.max_vcpus);
+        let configured = vm.configured_options.vcpus.unwrap_or(vm.configured_options.max_vcpus);
         if self.ignored.is_some_and(|last| last.running < configured) {
             self.comes_back = Some(false);
         }
@@ -108,9 +97,7 @@ impl OfflineVcpus {
         let has_offline =
             is_settled && running < plugged && vm.set_by_agent.contains(&Method::Vcpus);
         self.since = has_offline.then(|| self.since.unwrap_or(now).min(now));
-        let is_lasting = self
-            .since
-            .is_some_and(|since| now.since(since) >= OFFLINE_FOR);
+        let is_lasting = self.since.is_some_and(|since| now.since(since) >= OFFLINE_FOR);
         if is_lasting && self.ignored.is_none_or(|last| last.plugged < plugged) {
             self.note_ignored(plugged, running, now);
         }

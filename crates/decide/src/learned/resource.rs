@@ -145,10 +145,7 @@ impl ConsecutiveReadings {
             None => 0,
             Some(_) => self.readings.saturating_add(u32::from(read != self.last)),
         };
-        Self {
-            readings,
-            last: read,
-        }
+        Self { readings, last: read }
     }
 }
 
@@ -172,17 +169,12 @@ impl ResourceLearned {
         let was_shrunk = self
             .last_shrink
             .is_some_and(|at| at <= now && now.since(at) <= TUNING.cache_missed_after_shrink);
-        if was_shrunk {
-            now + TUNING.cache_kept_after_shrink
-        } else {
-            now + TUNING.peak_window
-        }
+        if was_shrunk { now + TUNING.cache_kept_after_shrink } else { now + TUNING.peak_window }
     }
 
     /// Whether the node had no capacity recently.
     pub(crate) fn was_refused(&self, now: Moment) -> bool {
-        self.refused
-            .is_some_and(|at| now.since(at) < TUNING.hysteresis_lasts)
+        self.refused.is_some_and(|at| now.since(at) < TUNING.hysteresis_lasts)
     }
 
     /// The time of the last skipped change, if it is recent and the change before it was skipped too.
@@ -218,10 +210,7 @@ impl ResourceLearned {
 
     /// Resets the consecutive readings after a change.
     pub(crate) fn reset_readings(&mut self) {
-        (self.low, self.calm) = (
-            ConsecutiveReadings::default(),
-            ConsecutiveReadings::default(),
-        );
+        (self.low, self.calm) = (ConsecutiveReadings::default(), ConsecutiveReadings::default());
     }
 
     /// Continues the watch of another node. That node stored the state at its last change, and has measured since.
@@ -299,10 +288,7 @@ impl ResourceLearned {
     /// The cap that allows fewer than `wanted` more changes at `now`, and the time at which it allows them again.
     pub(crate) fn capped(&self, caps: &Caps, wanted: u32, now: Moment) -> Option<ReachedCap> {
         let minute = now.minute();
-        let caps = [
-            (caps.per_hour, 60, Per::Hour),
-            (caps.per_day, 24 * 60, Per::Day),
-        ];
+        let caps = [(caps.per_hour, 60, Per::Hour), (caps.per_day, 24 * 60, Per::Day)];
         let full = caps.into_iter().filter_map(|(most, span, per)| {
             let most = most?;
             // Changes with a time in the future come from a wrong clock: they count as made now.

@@ -63,11 +63,7 @@ impl Rise {
             risen += earlier * (1.0 - span.as_secs_f64());
         }
         let speed = risen.max(Size::ZERO) / span.as_secs_f64().max(1.0);
-        self.speed = if risen < TUNING.small_step.into() {
-            speed.min(earlier)
-        } else {
-            speed
-        };
+        self.speed = if risen < TUNING.small_step.into() { speed.min(earlier) } else { speed };
         if span >= SHORT_INTERVAL {
             self.interval_end = Some((value, read));
             self.interval_speed = speed;
@@ -76,8 +72,7 @@ impl Rise {
 
     /// Whether the value is rising at `now`, also if it does so slowly or in steps.
     pub(crate) fn goes_on(&self, now: Moment) -> bool {
-        self.rose
-            .is_some_and(|at| at <= now && now.since(at) <= TUNING.rise_lasts)
+        self.rose.is_some_and(|at| at <= now && now.since(at) <= TUNING.rise_lasts)
     }
 
     /// The speed in MiB a second.

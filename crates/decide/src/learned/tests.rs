@@ -28,24 +28,14 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
     learned.hold(&vm, &edit, DAY, NOW);
     learned.keep_memory(vm.id, NOW + DAY);
     learned.state_mut(vm.id, Resource::Cpu).count_change(NOW);
-    let caps = Caps {
-        per_hour: None,
-        per_day: Some(1),
-    };
+    let caps = Caps { per_hour: None, per_day: Some(1) };
 
     learned.postpone(advance);
     for (now, holds) in [(start, true), (start + DAY, false)] {
         learned.begin(now);
-        assert_eq!(
-            learned
-                .manual_edit_hold(vm.id, Resource::Cpu, now, |_| true)
-                .is_some(),
-            holds
-        );
+        assert_eq!(learned.manual_edit_hold(vm.id, Resource::Cpu, now, |_| true).is_some(), holds);
         assert_eq!(learned.keep_memory_until(vm.id, now).is_some(), holds);
-        let capped = learned
-            .state_mut(vm.id, Resource::Cpu)
-            .capped(&caps, 1, now);
+        let capped = learned.state_mut(vm.id, Resource::Cpu).capped(&caps, 1, now);
         assert_eq!(capped.is_some(), holds);
     }
 }

@@ -22,9 +22,7 @@ impl VmLearned {
     /// left out.
     pub fn packed(&self) -> Option<LearnedState> {
         let mut value = serde_json::to_value(self).ok()?;
-        value
-            .as_object_mut()?
-            .insert(VERSION.to_owned(), LEARNED_VERSION.into());
+        value.as_object_mut()?.insert(VERSION.to_owned(), LEARNED_VERSION.into());
         round(&mut value);
         if value.to_string().len() > LEARNED_MAX {
             forget_policies(&mut value);

@@ -80,11 +80,9 @@ impl Plugging {
             *boot = Boot::default();
         }
         boot.uptime = uptime;
-        let (Some(device), Some(total), None) = (
-            memory.virtio_mem,
-            memory.guest_total,
-            vm.can.balloon.obstacle(),
-        ) else {
+        let (Some(device), Some(total), None) =
+            (memory.virtio_mem, memory.guest_total, vm.can.balloon.obstacle())
+        else {
             return;
         };
         let before = std::mem::replace(&mut boot.device, device);
@@ -113,10 +111,7 @@ impl Plugging {
                 (device.plugged != VirtioMem::TEST).then_some(true)
             }
             Some(before) if !boot.works => Some(total >= before + Mib(VirtioMem::TEST.0 / 2)),
-            _ => memory
-                .offline
-                .filter(|_| device.growth() >= TUNING.measurable_plug)
-                .map(|_| true),
+            _ => memory.offline.filter(|_| device.growth() >= TUNING.measurable_plug).map(|_| true),
         };
         boot.works = is_online.unwrap_or(boot.works);
 
@@ -129,9 +124,7 @@ impl Plugging {
             let has_moved = device.plugged != before.plugged;
             ((is_unanswered || was_stalled) && !has_moved).then_some(PlugFault::Stalled)
         };
-        let since = boot
-            .suspected
-            .filter(|(last, since)| Some(*last) == fault && *since <= now);
+        let since = boot.suspected.filter(|(last, since)| Some(*last) == fault && *since <= now);
         boot.suspected = since.or(fault.map(|fault| (fault, now)));
     }
 
@@ -150,26 +143,18 @@ impl Plugging {
     pub(crate) fn doubt(&self, now: Moment) -> Option<FailedPlug> {
         let boot = self.boot;
         let is_untested = !boot.works && !boot.is_exempt && boot.device.growth() == Mib::ZERO;
-        self.failure(now).or(is_untested.then_some(FailedPlug {
-            fault: PlugFault::Untested,
-            is_lasting: false,
-        }))
+        self.failure(now)
+            .or(is_untested.then_some(FailedPlug { fault: PlugFault::Untested, is_lasting: false }))
     }
 
     fn failure(&self, now: Moment) -> Option<FailedPlug> {
         let fault = self.fault_for(TUNING.plug_fails_after, now)?;
         // A lock or a pause keeps the guest agent from bringing memory online.
         let was_tried = fault != PlugFault::Offline
-            || self
-                .boot
-                .first_visit
-                .is_some_and(|at| now.since(at) >= TUNING.plug_fails_after);
+            || self.boot.first_visit.is_some_and(|at| now.since(at) >= TUNING.plug_fails_after);
         Some(FailedPlug {
             fault,
-            is_lasting: was_tried
-                && self
-                    .fault_for(TUNING.plug_failure_lasts_from, now)
-                    .is_some(),
+            is_lasting: was_tried && self.fault_for(TUNING.plug_failure_lasts_from, now).is_some(),
         })
     }
 
@@ -177,11 +162,7 @@ impl Plugging {
     pub(crate) fn next_step(
         &mut self,
         vm: &VmView,
-        Circumstances {
-            may_grow,
-            fits_memory,
-            rested,
-        }: Circumstances,
+        Circumstances { may_grow, fits_memory, rested }: Circumstances,
         now: Moment,
     ) -> Option<VirtioMemStep> {
         let device = vm.memory.virtio_mem?;
@@ -214,9 +195,7 @@ impl Plugging {
         if changes.any(|change| change.method.moves_balloon()) {
             return None;
         }
-        let VirtioMem {
-            requested, plugged, ..
-        } = device;
+        let VirtioMem { requested, plugged, .. } = device;
         let to = if requested == VirtioMem::TEST {
             // Without the earlier total, as after a restart of the agent, the test has no result.
             let is_open = may_grow && !boot.works && boot.total.is_some();
@@ -235,20 +214,13 @@ impl Plugging {
             requested
         } else if device.growth() > requested && rested >= TUNING.at_rest {
             // After a scale-up, a rest would only take back the size that was asked for.
-            if fits_memory && boot.is_lowered && !is_busy(vm) {
-                VirtioMem::REST
-            } else {
-                plugged
-            }
+            if fits_memory && boot.is_lowered && !is_busy(vm) { VirtioMem::REST } else { plugged }
         } else {
             let may_test = may_grow && !is_busy(vm) && !vm.memory.auto_ballooning().can_lower();
             (may_test && !boot.works && requested == Mib::ZERO && boot.total.is_some())
                 .then_some(VirtioMem::TEST)?
         };
-        Some(VirtioMemStep::Request {
-            from: requested,
-            to,
-        })
+        Some(VirtioMemStep::Request { from: requested, to })
     }
 }
 

@@ -37,17 +37,8 @@ pub(super) struct GuestTarget<'a> {
 pub(super) fn targets<'a>(grants: &'a mut [&mut Grant]) -> Vec<GuestTarget<'a>> {
     let party = |grant: &'a mut &mut Grant| {
         let adjustment = grant.adjustment()?.clone();
-        let current = grant
-            .step
-            .as_ref()
-            .map_or(adjustment.current, |step| step.to);
-        Some(GuestTarget {
-            grant,
-            adjustment,
-            current,
-            target: current,
-            least: current,
-        })
+        let current = grant.step.as_ref().map_or(adjustment.current, |step| step.to);
+        Some(GuestTarget { grant, adjustment, current, target: current, least: current })
     };
     grants.iter_mut().filter_map(party).collect()
 }
@@ -58,29 +49,18 @@ pub(super) fn reclaim(targets: &mut [GuestTarget<'_>], amount: Size, cause: Recl
     targets.sort_by(|a, b| a.lacks().0.total_cmp(&b.lacks().0));
     targets.sort_by_key(|guest| !guest.holds_extra());
     let mut freed = Size::ZERO;
-    for guest in targets
-        .iter_mut()
-        .filter(|guest| guest.target < guest.current)
-    {
+    for guest in targets.iter_mut().filter(|guest| guest.target < guest.current) {
         let method = &guest.adjustment.method;
         let step = worthwhile(method.method.resource());
         let part = (-guest.lacks()).max(step).min(amount - freed);
-        let end = method
-            .valid_sizes
-            .stop_at_most(guest.current - part)
-            .max(guest.least);
+        let end = method.valid_sizes.stop_at_most(guest.current - part).max(guest.least);
         let to = guest.adjustment.shrinks_to.map(|reach| reach.max(end));
         let is_worth = |to: &Size| method.shrinks_to(*to) && guest.current - *to >= step * 0.25;
         if let Some(to) = to.filter(|to| freed < amount && is_worth(to)) {
             freed += guest.current - end;
             let reason = Reason::ReclaimedForNode {
-                enough: method.amount(
-                    guest
-                        .adjustment
-                        .peak_size
-                        .min(guest.least)
-                        .max(guest.adjustment.need),
-                ),
+                enough: method
+                    .amount(guest.adjustment.peak_size.min(guest.least).max(guest.adjustment.need)),
                 cause: Some(cause),
             };
             guest.grant.plan(Step::new(method.clone(), to), reason);
@@ -98,10 +78,7 @@ pub(super) fn hand_out_spare(
 ) -> Size {
     targets.sort_by(|a, b| b.lacks().0.total_cmp(&a.lacks().0));
     let mut given = Size::ZERO;
-    for guest in targets
-        .iter_mut()
-        .filter(|guest| guest.target > guest.current && gets(guest))
-    {
+    for guest in targets.iter_mut().filter(|guest| guest.target > guest.current && gets(guest)) {
         let Some(reach) = guest.adjustment.grows_to else {
             continue;
         };
@@ -144,14 +121,12 @@ impl GuestTarget<'_> {
             return Size::ZERO;
         }
         let reason = match self.adjustment.grow_reason {
-            GrowReason::Return { .. } => Reason::GetsBack {
-                original: method.amount(self.adjustment.resting_size),
-            },
+            GrowReason::Return { .. } => {
+                Reason::GetsBack { original: method.amount(self.adjustment.resting_size) }
+            }
             GrowReason::Rise => self.grant.reason.clone(),
             GrowReason::Start => Reason::JustStarted,
-            GrowReason::Cache(reads) => Reason::CacheTooSmall {
-                reads: Amount::Memory(reads),
-            },
+            GrowReason::Cache(reads) => Reason::CacheTooSmall { reads: Amount::Memory(reads) },
         };
         self.grant.plan(Step::new(method, to), reason);
         self.adjustment.shrinks_to = None;

@@ -45,12 +45,7 @@ impl Capacity {
 
     /// A copy for the same node, in which `left` is free.
     pub(super) fn with_only(&self, left: Size) -> Self {
-        Self {
-            left,
-            committed: Size::ZERO,
-            reserved: Size::ZERO,
-            ..*self
-        }
+        Self { left, committed: Size::ZERO, reserved: Size::ZERO, ..*self }
     }
 
     /// Divides the capacity among `requests` of equal priority, in whole steps: each request gets its amount or an equal
@@ -149,11 +144,7 @@ pub(super) fn merge(
 ) -> Vec<Portion> {
     let [mut first, mut second] = groups.map(Vec::into_iter);
     let grant = |request| {
-        if is_first(request) {
-            first.next()
-        } else {
-            second.next()
-        }
+        if is_first(request) { first.next() } else { second.next() }
     };
     requests.iter().filter_map(grant).collect()
 }

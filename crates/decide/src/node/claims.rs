@@ -67,18 +67,11 @@ pub(super) fn floors(
     let claims = Vec::from_iter(guests.iter().map(|guest| {
         let configured = guest.adjustment.configured_share();
         let claim = Claim::of(guest, Size::ZERO, None);
-        (
-            guest.current.min(guest.adjustment.configured),
-            claim.up_to(configured),
-        )
+        (guest.current.min(guest.adjustment.configured), claim.up_to(configured))
     }));
     let division = Claim::divide(&claims, free, kept_free);
     let floor = |(guest, (_, claim)): (&GuestTarget<'_>, &(Size, Claim))| {
-        if guest.grant.standing().has_range {
-            Size::ZERO
-        } else {
-            claim.size(division)
-        }
+        if guest.grant.standing().has_range { Size::ZERO } else { claim.size(division) }
     };
     guests.iter().zip(&claims).map(floor).collect()
 }
@@ -151,23 +144,13 @@ impl Claim {
         };
         let growth = (adjustment.keeps.min(guest.current) - adjustment.configured).max(Size::ZERO)
             * within_bound.unwrap_or(0.0);
-        let with_growth = if growth > Size::ZERO {
-            adjustment.configured + growth
-        } else {
-            Size::ZERO
-        };
+        let with_growth =
+            if growth > Size::ZERO { adjustment.configured + growth } else { Size::ZERO };
         let [first, second, third, fourth] = below_configured;
         let used_growth = (adjustment.used - adjustment.configured).max(Size::ZERO);
-        let with_used_growth = if used_growth > Size::ZERO {
-            adjustment.used
-        } else {
-            Size::ZERO
-        };
+        let with_used_growth = if used_growth > Size::ZERO { adjustment.used } else { Size::ZERO };
         let sizes = [
-            (
-                Rank::UsedGrowth(priority, used_growth.to_mib()),
-                with_used_growth,
-            ),
+            (Rank::UsedGrowth(priority, used_growth.to_mib()), with_used_growth),
             (Rank::Margin, adjustment.with_margin),
             (Rank::Headroom, adjustment.keeps.min(adjustment.configured)),
             first,
@@ -187,10 +170,7 @@ impl Claim {
             below += amount;
             (rank, amount)
         };
-        Self {
-            least,
-            parts: sizes.map(part),
-        }
+        Self { least, parts: sizes.map(part) }
     }
 
     /// The part of the claim that is below `size`.

@@ -30,10 +30,9 @@ struct CpuCapacity {
 pub(crate) fn apply(grants: &mut [&mut Grant], snapshot: &Snapshot, limits: &HostLimits) {
     let mut cpu = CpuCapacity::new(snapshot, limits);
     if let Ok(cpu) = &mut cpu {
-        let returned = grants.iter().map(|g| {
-            g.allocation_delta()
-                .clamp(Size::ZERO, g.allowed().scale_up.owed)
-        });
+        let returned = grants
+            .iter()
+            .map(|g| g.allocation_delta().clamp(Size::ZERO, g.allowed().scale_up.owed));
         cpu.capacity.left -= returned.sum();
     }
     for priority in grant::growing_priorities(grants) {
@@ -56,8 +55,7 @@ pub(crate) fn apply(grants: &mut [&mut Grant], snapshot: &Snapshot, limits: &Hos
             )
         };
         let division = Division::new(spare, vms.iter().map(lacks));
-        vms.iter_mut()
-            .for_each(|vm| vm.target += division.share_of(&[lacks(vm)]));
+        vms.iter_mut().for_each(|vm| vm.target += division.share_of(&[lacks(vm)]));
         balance::hand_out_spare(&mut vms, spare, |vm| !vm.waits());
     }
 }
@@ -103,9 +101,7 @@ impl CpuCapacity {
         let (vms, containers): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_vm);
         let before = self.capacity.left;
         let vms = self.capacity.share(&vms);
-        let mut rest = self
-            .capacity
-            .with_only(idle - (before - self.capacity.left));
+        let mut rest = self.capacity.with_only(idle - (before - self.capacity.left));
         let containers = rest.share(&containers);
         self.capacity.left = self.capacity.left.min(rest.left);
         self.idle = Some(rest.left);
@@ -117,18 +113,12 @@ impl CpuCapacity {
     fn reclaim(&self, grants: &mut [&mut Grant]) {
         let Some(mut idle) = self.idle else { return };
         let mut free = self.capacity.left + self.being_freed + balance::planned_shrinks(grants);
-        let refused = grants
-            .iter()
-            .filter_map(|g| Some((g.standing().priority, g.refused?)));
+        let refused = grants.iter().filter_map(|g| Some((g.standing().priority, g.refused?)));
         let mut refused: Vec<_> = refused.filter(|(_, r)| r.kind == GuestKind::Qemu).collect();
         refused.sort_by_key(|(priority, _)| Reverse(*priority));
         for (priority, request) in refused {
             let wanted = request.extra.min(idle);
-            let hysteresis = if request.urgent {
-                Size::ZERO
-            } else {
-                self.capacity.hysteresis
-            };
+            let hysteresis = if request.urgent { Size::ZERO } else { self.capacity.hysteresis };
             let mut donors = balance::targets(grants);
             donors.retain(|vm| {
                 vm.grant.standing().priority <= priority && vm.adjustment.shrinks_to.is_some()

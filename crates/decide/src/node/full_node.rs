@@ -99,18 +99,11 @@ fn migration(lacks: Size, snapshot: &Snapshot, limits: &HostLimits) -> Option<Mi
         let frees = vm.memory.resident.get()?;
         let size = vm.configured_options.most_memory().max(frees);
         let cpus = Cores::whole(vm.configured_options.max_vcpus);
-        let fitting = others
-            .iter()
-            .filter(|node| node.cpus >= cpus && capacity(*node) >= size);
+        let fitting = others.iter().filter(|node| node.cpus >= cpus && capacity(*node) >= size);
         Some((vm, frees, fitting.max_by_key(|node| capacity(*node))?))
     });
     let lacks = lacks.to_mib();
     let (vm, frees, node) =
         candidates.min_by_key(|(_, frees, _)| (lacks.saturating_sub(*frees), *frees))?;
-    Some(Migration {
-        vm: vm.id,
-        name: vm.name.clone(),
-        frees,
-        to: node.name.clone(),
-    })
+    Some(Migration { vm: vm.id, name: vm.name.clone(), frees, to: node.name.clone() })
 }

@@ -19,13 +19,9 @@ pub(crate) fn gaps(
     snapshot: &Snapshot,
 ) -> BTreeMap<VmId, Mib> {
     let refused = grants.iter().filter_map(|g| Some(g.refused?.extra));
-    let owed = grants
-        .iter()
-        .map(|g| g.measured().reclaimed + g.measured().deflatable);
+    let owed = grants.iter().map(|g| g.measured().reclaimed + g.measured().deflatable);
     let owed: Size = owed.chain(refused).sum();
-    let mut spare = node
-        .as_ref()
-        .map_or(Size::ZERO, |node| node.for_extra(owed));
+    let mut spare = node.as_ref().map_or(Size::ZERO, |node| node.for_extra(owed));
 
     let mut containers = Vec::from_iter(grants.iter().filter_map(|grant| {
         let vm = snapshot.vms.get(&grant.standing().vm)?;
@@ -35,13 +31,7 @@ pub(crate) fn gaps(
         let next = grant.step.as_ref().map_or(size, |step| step.to.to_mib());
         let wanted = Size::from(ContainerLimits::with_gap(next, Some(maximum))) - next.into();
         let open = (Size::from(hard) - size.into()).min(wanted);
-        Some((
-            grant.standing().priority,
-            vm.id,
-            maximum,
-            open,
-            wanted - open,
-        ))
+        Some((grant.standing().priority, vm.id, maximum, open, wanted - open))
     }));
     // The lowest priority loses its gap first, and the highest gets one first.
     containers.sort_by_key(|&(priority, ..)| Reverse(priority));

@@ -57,10 +57,7 @@ pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_s
     let is_missed = grants.iter().any(|g| is_reduced(g))
         || memory.available < memory.to_fill_auto_ballooned()
         || memory.lacks_for_pinned() > Size::ZERO;
-    for grant in grants
-        .iter_mut()
-        .filter(|g| g.allocation_delta() <= Size::ZERO)
-    {
+    for grant in grants.iter_mut().filter(|g| g.allocation_delta() <= Size::ZERO) {
         let is_due =
             is_short || is_missed && grant.offer().growth_unused_for >= TUNING.growth_unused;
         let Some(step) = grant.offer().without_unused_growth.clone() else {
@@ -87,22 +84,12 @@ pub(crate) fn counts_on(
     // `own` is the memory of the guest that the sums of the node count as available, or as reclaimable.
     let mut left_for = |priority: u32, may_borrow: bool, own: Size, is_container: bool| {
         let (lendable, uncommitted) = *by_priority.entry(priority).or_insert_with(|| {
-            (
-                lendable(grants, priority),
-                capacity_for(Demand::Extra, priority, grants, memory).0,
-            )
+            (lendable(grants, priority), capacity_for(Demand::Extra, priority, grants, memory).0)
         });
-        let own = if is_container {
-            own + memory.kept_beside_container()
-        } else {
-            own
-        };
+        let own = if is_container { own + memory.kept_beside_container() } else { own };
         // The account counts the untouched memory of a VM already.
-        let uncommitted = if is_container {
-            uncommitted - own
-        } else {
-            uncommitted.max(Size::ZERO)
-        };
+        let uncommitted =
+            if is_container { uncommitted - own } else { uncommitted.max(Size::ZERO) };
         if may_borrow {
             uncommitted.max(memory.for_growth(lendable, owed + own))
         } else {
@@ -112,17 +99,10 @@ pub(crate) fn counts_on(
     let figure = |grant: &&mut Grant| {
         let standing = grant.standing();
         let measured = grant.measured();
-        let vm = snapshot
-            .vms
-            .get(&standing.vm)
-            .filter(|vm| vm.power == Power::Running)?;
+        let vm = snapshot.vms.get(&standing.vm).filter(|vm| vm.power == Power::Running)?;
         let configured = Size::from(vm.configured_options.most_memory());
         let below_configured = (configured - measured.allocation.get()?.into()).max(Size::ZERO);
-        let untouched = if grant.is_growing() {
-            Size::ZERO
-        } else {
-            measured.untouched
-        };
+        let untouched = if grant.is_growing() { Size::ZERO } else { measured.untouched };
         let own = untouched + below_configured + grant.offer().lendable - measured.deflatable;
         let left = left_for(
             standing.priority,

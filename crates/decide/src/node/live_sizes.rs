@@ -31,15 +31,8 @@ pub(crate) fn live_guests<'a>(
     let guest = |grant: &'a Grant| {
         let vm = snapshot.vms.get(&grant.standing().vm)?;
         let method = usable_method(vm, memory_method(vm), now, oldest).ok();
-        let configured = method
-            .as_ref()
-            .and_then(|it| known_configured_size(vm, it, snapshot));
-        Some(LiveGuest {
-            vm,
-            grant,
-            method,
-            configured,
-        })
+        let configured = method.as_ref().and_then(|it| known_configured_size(vm, it, snapshot));
+        Some(LiveGuest { vm, grant, method, configured })
     };
     grants.iter().filter(has_method).filter_map(guest).collect()
 }
@@ -49,9 +42,7 @@ impl LiveGuest<'_> {
     fn position_to_return_to(&self) -> Option<Mib> {
         let method = self.method.as_ref()?;
         let configured = self.configured?;
-        method
-            .grows_to(configured)
-            .then(|| method.position_for(configured).to_mib())
+        method.grows_to(configured).then(|| method.position_for(configured).to_mib())
     }
 
     /// Whether the agent would give the guest more memory for a rise.
@@ -88,9 +79,5 @@ pub(crate) fn live_sizes(guests: &[LiveGuest<'_>], learned: &Learned, now: Momen
 
 /// See [`vm_autoscale_model::Plan::watched`].
 pub(crate) fn watched(guests: &[LiveGuest<'_>]) -> BTreeSet<VmId> {
-    guests
-        .iter()
-        .filter(|it| it.can_grow())
-        .map(|it| it.vm.id)
-        .collect()
+    guests.iter().filter(|it| it.can_grow()).map(|it| it.vm.id).collect()
 }

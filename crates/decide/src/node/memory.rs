@@ -176,11 +176,7 @@ impl Managed {
         let (current, target) =
             sizes.unwrap_or((memory.configured.into(), memory.configured.into()));
         let target = target + remaining_changes(vm, Method::plugs_dimms).sum();
-        let resident = if memory.pinned {
-            Some(memory.configured)
-        } else {
-            memory.resident.get()
-        };
+        let resident = if memory.pinned { Some(memory.configured) } else { memory.resident.get() };
         let occupied = Size::from(resident.unwrap_or_default());
         // The guest can fill a rest beyond its size.
         let rest = Size::from(memory.virtio_mem.unwrap_or_default().rest());
@@ -253,10 +249,7 @@ impl NodeMemory {
         let used = Size::from(snapshot.host.memory_total) - reported;
         learned.node_usage.record(used, read);
         // Ticks can be far apart.
-        let lately = learned
-            .node_usage
-            .read_before(read)
-            .min(now - TUNING.still_waits);
+        let lately = learned.node_usage.read_before(read).min(now - TUNING.still_waits);
         let terms = Terms::new(snapshot, limits, reported, learned, now);
 
         Ok(Self {
@@ -320,9 +313,7 @@ impl NodeMemory {
     /// The memory that the agent can return to guests now. None of it comes from the reserve.
     pub(crate) fn spare(&self) -> Size {
         let spare = (self.free + self.rounding).min(self.available);
-        self.unknown
-            .as_ref()
-            .map_or(spare, |_| spare.min(Size::ZERO))
+        self.unknown.as_ref().map_or(spare, |_| spare.min(Size::ZERO))
     }
 
     /// The free memory that decides whether guests must shrink.
@@ -371,17 +362,13 @@ impl NodeMemory {
 
     /// Adds which of the managed VMs give no memory for growth.
     pub(super) fn note_ranges(&mut self, grants: &[&mut Grant]) {
-        let net_growth: Size = grants
-            .iter()
-            .map(|g| g.measured().growth - g.measured().reclaimed)
-            .sum();
+        let net_growth: Size =
+            grants.iter().map(|g| g.measured().growth - g.measured().reclaimed).sum();
         self.unclaimed_at_configured = self.growth.unclaimed + self.being_freed + net_growth;
-        let containers = grants
-            .iter()
-            .filter(|g| g.standing().kind == GuestKind::Lxc && !g.is_growing());
-        self.largest_container = containers
-            .map(|g| g.measured().untouched)
-            .fold(self.largest_container, Size::max);
+        let containers =
+            grants.iter().filter(|g| g.standing().kind == GuestKind::Lxc && !g.is_growing());
+        self.largest_container =
+            containers.map(|g| g.measured().untouched).fold(self.largest_container, Size::max);
         for grant in grants.iter().filter(|g| !g.standing().has_range) {
             let measured = grant.measured();
             self.has_vms_without_range |= grant.offer().least_size.is_some();
@@ -389,8 +376,7 @@ impl NodeMemory {
                 self.untouched_without_range += measured.untouched;
             }
             if let Some(above_minimum) = measured.above_minimum {
-                self.auto_ballooned
-                    .add(grant.standing().vm, above_minimum.to_mib(), Mib::ZERO);
+                self.auto_ballooned.add(grant.standing().vm, above_minimum.to_mib(), Mib::ZERO);
             }
         }
     }
@@ -405,9 +391,8 @@ impl NodeMemory {
     /// The memory above the reserve that growth leaves free, so that pvestatd shrinks no VM for it. It includes the slack, because
     /// pvestatd tolerates none.
     fn for_auto_ballooned(&self) -> Size {
-        self.protected_vm().map_or(Size::ZERO, |_| {
-            (self.at_pvestatd_target + self.slack()).max(Size::ZERO)
-        })
+        self.protected_vm()
+            .map_or(Size::ZERO, |_| (self.at_pvestatd_target + self.slack()).max(Size::ZERO))
     }
 
     /// The same as long as pvestatd can still take memory from those VMs.
@@ -425,17 +410,15 @@ impl NodeMemory {
         self.protected_vm().map_or(Size::ZERO, |_| {
             let with_untouched =
                 self.to_fill_auto_ballooned() + self.of_others + self.untouched_without_range;
-            with_untouched
-                .min(self.unclaimed_at_configured)
-                .max(self.for_auto_ballooned())
+            with_untouched.min(self.unclaimed_at_configured).max(self.for_auto_ballooned())
         })
     }
 
     /// The further memory that stays available for that reason beside the growth of a container, which the agent cannot take back.
     pub(super) fn kept_beside_container(&self) -> Size {
-        let kept = self.protected_vm().map_or(Size::ZERO, |_| {
-            self.kept_for_pvestatd() + self.largest_container
-        });
+        let kept = self
+            .protected_vm()
+            .map_or(Size::ZERO, |_| self.kept_for_pvestatd() + self.largest_container);
         (kept - self.kept_for_pvestatd().max(self.kept_beside_growth())).max(Size::ZERO)
     }
 
@@ -471,9 +454,8 @@ impl NodeMemory {
     /// [`Self::for_auto_ballooned`] plus the memory that pvestatd would give back to those VMs. pvestatd holds the node at its target, so the node's usage
     /// alone does not show what they have lost.
     pub(super) fn to_fill_auto_ballooned(&self) -> Size {
-        self.protected_vm().map_or(Size::ZERO, |_| {
-            self.for_auto_ballooned() + self.missed_by_auto_ballooned
-        })
+        self.protected_vm()
+            .map_or(Size::ZERO, |_| self.for_auto_ballooned() + self.missed_by_auto_ballooned)
     }
 
     /// The memory that is free for the guests, and the buffer, if none of these `grants` had growth.
@@ -529,10 +511,7 @@ impl NodeMemory {
         // A VM that has only just stopped may be in a power cycle.
         let kept = self.buffer + self.set_aside + owed + self.just_stopped.into();
         let below_target = self.growth.unclaimed - self.kept_for_pvestatd();
-        (free - kept)
-            .min(free)
-            .min(self.under_limits)
-            .min(below_target)
+        (free - kept).min(free).min(self.under_limits).min(below_target)
     }
 
     /// The free memory for page caches above the configured size.
@@ -587,11 +566,7 @@ impl NodeMemory {
 
     /// Why the node is low on memory, if it has `refused` this much to guests.
     pub(crate) fn cause(&self, refused: Size) -> ReclaimCause {
-        if refused > Size::ZERO {
-            ReclaimCause::Growth
-        } else {
-            self.cause
-        }
+        if refused > Size::ZERO { ReclaimCause::Growth } else { self.cause }
     }
 }
 
@@ -603,9 +578,8 @@ fn peaks(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, Mib> {
     peaks.extend(managed.map(|vm| (vm.id, vm.configured_options.most_memory())));
     for (vm, start) in demand.starts.iter().filter(|(_, start)| start.is_expected) {
         let peak = peaks.entry(*vm).or_insert(start.size);
-        let unasked = learned
-            .last_boot(*vm)
-            .unasked(start.ceiling.unwrap_or_default(), start.deflates);
+        let unasked =
+            learned.last_boot(*vm).unasked(start.ceiling.unwrap_or_default(), start.deflates);
         *peak = unasked.max(*peak);
     }
     peaks
@@ -616,19 +590,10 @@ fn largest_pinned(snapshot: &Snapshot) -> Mib {
     let demand = &snapshot.host.demand;
     let runs = |id: &VmId| {
         demand.running.contains(id)
-            || snapshot
-                .vms
-                .get(id)
-                .is_some_and(|vm| vm.power != Power::Stopped)
+            || snapshot.vms.get(id).is_some_and(|vm| vm.power != Power::Stopped)
     };
-    let stopped = demand
-        .starts
-        .iter()
-        .filter(|(id, start)| start.pins_memory && !runs(id));
-    stopped
-        .map(|(_, start)| start.size)
-        .max()
-        .unwrap_or_default()
+    let stopped = demand.starts.iter().filter(|(id, start)| start.pins_memory && !runs(id));
+    stopped.map(|(_, start)| start.size).max().unwrap_or_default()
 }
 
 /// See [`MemoryAccount::boots`].
@@ -637,27 +602,14 @@ fn boots(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, LastBoot> {
         let boot = learned.last_boot(*vm);
         (start.ceiling > Some(start.size) || !boot.is_unknown()).then_some((*vm, boot))
     };
-    snapshot
-        .host
-        .demand
-        .starts
-        .iter()
-        .filter_map(boot)
-        .collect()
+    snapshot.host.demand.starts.iter().filter_map(boot).collect()
 }
 
 /// See [`MemoryAccount::failed_plugs`].
 fn failed_plugs(snapshot: &Snapshot, learned: &Learned, now: Moment) -> BTreeMap<VmId, FailedPlug> {
     let vms = running(snapshot).filter(|vm| vm.memory.virtio_mem.is_some());
-    let failure = |vm: &VmView| {
-        Some((
-            vm.id,
-            learned
-                .state(vm.id, Resource::Memory)
-                .virtio_mem
-                .doubt(now)?,
-        ))
-    };
+    let failure =
+        |vm: &VmView| Some((vm.id, learned.state(vm.id, Resource::Memory).virtio_mem.doubt(now)?));
     vms.filter_map(failure).collect()
 }
 
@@ -665,8 +617,5 @@ fn failed_plugs(snapshot: &Snapshot, learned: &Learned, now: Moment) -> BTreeMap
 fn stopped(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, Mib> {
     let peaks = peaks(snapshot, learned);
     let starts = snapshot.host.demand.starts.iter();
-    starts
-        .filter(|(vm, _)| !peaks.contains_key(vm))
-        .map(|(vm, start)| (*vm, start.size))
-        .collect()
+    starts.filter(|(vm, _)| !peaks.contains_key(vm)).map(|(vm, start)| (*vm, start.size)).collect()
 }

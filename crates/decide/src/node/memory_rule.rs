@@ -44,10 +44,8 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
 
     let refused = refused_below_configured_size(grants);
     let needs = grants.iter().filter_map(|g| g.refused);
-    let needs: Size = needs
-        .filter(|request| request.demand == Demand::Need)
-        .map(|request| request.extra)
-        .sum();
+    let needs: Size =
+        needs.filter(|request| request.demand == Demand::Need).map(|request| request.extra).sum();
     let for_configured = |buffer: Size| {
         vec![
             (Rank::Need, needs),
@@ -59,11 +57,8 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     let awaited = awaited_growth(grants, memory);
     let for_growth: Size = awaited.iter().map(|(_, amount)| *amount).sum();
     let has_growth = memory.growth.in_use + for_growth > Size::ZERO;
-    let (for_target, for_auto_ballooned) = if has_growth {
-        kept_for_auto_ballooned(grants, memory)
-    } else {
-        Default::default()
-    };
+    let (for_target, for_auto_ballooned) =
+        if has_growth { kept_for_auto_ballooned(grants, memory) } else { Default::default() };
     let mut kept_free = for_configured((memory.buffer - for_target).max(Size::ZERO));
     kept_free.extend(awaited);
     kept_free.push((Rank::BallooningTarget, for_target));
@@ -78,13 +73,9 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     let free = memory.free_after_shrinks() + planned;
     let (free_without_growth, buffer) = memory.without_growth(grants);
     // The next steps of a rise would take back what is returned now.
-    let growth_rises = grants
-        .iter()
-        .any(|g| g.measured().rises && g.planned_growth() > Size::ZERO);
+    let growth_rises = grants.iter().any(|g| g.measured().rises && g.planned_growth() > Size::ZERO);
     let mut guests = balance::targets(grants);
-    for guest in guests
-        .iter_mut()
-        .filter(|guest| growth_rises && guest.grant.standing().has_range)
+    for guest in guests.iter_mut().filter(|guest| growth_rises && guest.grant.standing().has_range)
     {
         if matches!(guest.adjustment.grow_reason, GrowReason::Return { .. }) {
             guest.adjustment.grows_to = None;
@@ -92,27 +83,15 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     }
     let floors = if memory.sizes_fit() {
         floors(&guests, Size::INFINITE, &[])
-    } else if has_growth
-        || guests
-            .iter()
-            .any(|it| it.grant.planned_growth() > Size::ZERO)
-    {
-        floors(
-            &guests,
-            free_without_growth + planned,
-            &for_configured(buffer),
-        )
+    } else if has_growth || guests.iter().any(|it| it.grant.planned_growth() > Size::ZERO) {
+        floors(&guests, free_without_growth + planned, &for_configured(buffer))
     } else {
         vec![Size::ZERO; guests.len()]
     };
     let division = divide(&mut guests, &floors, free, &kept_free, within_bound);
     let kept = division.share_of(&kept_free);
     // A VM that has only just stopped may be in a power cycle. If page caches had its memory by then, a job would pay for its start.
-    let for_start = if has_growth {
-        memory.just_stopped.into()
-    } else {
-        Size::ZERO
-    };
+    let for_start = if has_growth { memory.just_stopped.into() } else { Size::ZERO };
     let spare = memory.spare() - kept - for_start;
 
     // A guest that has opted out gets the memory that is set aside. Other guests are to free it again, but their excess can be too
@@ -161,9 +140,7 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
 
 /// The refused growth that reclaiming can still serve, with its ranks.
 fn awaited_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Vec<(Rank, Size)> {
-    let refused = grants
-        .iter()
-        .filter_map(|g| Some((g.standing().priority, g.refused?)));
+    let refused = grants.iter().filter_map(|g| Some((g.standing().priority, g.refused?)));
     let refused = refused.filter(|(_, request)| request.demand == Demand::Growth);
     let mut awaited = Size::ZERO;
     let part = |(priority, request): (u32, Request)| {
@@ -191,10 +168,7 @@ fn kept_for_auto_ballooned(grants: &[&mut Grant], memory: &NodeMemory) -> (Size,
 /// That further memory follows the growth of the lowest priority.
 fn rank_of_auto_ballooned(grants: &[&mut Grant]) -> Rank {
     let grown = grants.iter().filter(|g| g.is_growing());
-    let priority = grown
-        .map(|g| g.standing().priority)
-        .min()
-        .unwrap_or_default();
+    let priority = grown.map(|g| g.standing().priority).min().unwrap_or_default();
     Rank::Priority(Reverse(priority), Purpose::AutoBallooned)
 }
 
@@ -205,12 +179,10 @@ fn is_far_below(guest: &GuestTarget<'_>) -> bool {
     if guest.grant.step.is_some() {
         return false;
     }
-    adjustment
-        .grows_to
-        .is_some_and(|reach| match adjustment.grow_reason {
-            GrowReason::Cache(_) => guest.lacks() >= step.min(reach - guest.current),
-            _ => guest.lacks() > step.max(guest.current - adjustment.need),
-        })
+    adjustment.grows_to.is_some_and(|reach| match adjustment.grow_reason {
+        GrowReason::Cache(_) => guest.lacks() >= step.min(reach - guest.current),
+        _ => guest.lacks() > step.max(guest.current - adjustment.need),
+    })
 }
 
 /// The memory that the node has refused to guests below their configured size.
@@ -222,13 +194,8 @@ pub(crate) fn refused_below_configured_size(grants: &[&mut Grant]) -> Size {
 
 fn serve_scale_ups(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     let priorities = grant::growing_priorities(grants);
-    for demand in [
-        Demand::Need,
-        Demand::Headroom,
-        Demand::Announced,
-        Demand::Growth,
-        Demand::Extra,
-    ] {
+    for demand in [Demand::Need, Demand::Headroom, Demand::Announced, Demand::Growth, Demand::Extra]
+    {
         let mut capacity = Capacity::new(Resource::Memory, memory.total);
         for &priority in &priorities {
             let left = capacity_for(demand, priority, grants, memory);

@@ -28,11 +28,7 @@ pub(super) fn overcommit(
         .filter_map(|g| Some((snapshot.vms.get(&g.standing().vm)?, g.offer().least_size?)));
     let linux = vms.filter(|(vm, _)| !vm.memory.balloon.is_filled_at_boot);
     let refills_huge_pages = snapshot.host.demand.refills_huge_pages;
-    let reclaimable = if refills_huge_pages {
-        Size::ZERO
-    } else {
-        linux.map(gives).sum()
-    };
+    let reclaimable = if refills_huge_pages { Size::ZERO } else { linux.map(gives).sum() };
     let capacity = memory.capacity.max(Size::ZERO);
     let safe = (capacity * SAFE_OVERCOMMIT).min(capacity + reclaimable);
     Overcommit {

@@ -67,26 +67,18 @@ fn returns_at_stop(grants: &[Grant], spare: Size) -> Vec<Change> {
     });
     let reduced = reduced.filter_map(|g| {
         let adjustment = g.adjustment()?;
-        Some((
-            g,
-            &adjustment.method,
-            adjustment.grows_to? - adjustment.method.allocation,
-        ))
+        Some((g, &adjustment.method, adjustment.grows_to? - adjustment.method.allocation))
     });
     let lacking: Size = reduced.clone().map(|(.., lacks)| lacks).sum();
     let change = |(grant, method, lacks): (&Grant, &UsableMethod, Size)| {
         let to = if spare < lacking {
-            method
-                .valid_sizes
-                .stop_at_most(method.allocation + lacks * (spare / lacking).max(0.0))
+            method.valid_sizes.stop_at_most(method.allocation + lacks * (spare / lacking).max(0.0))
         } else {
             method.allocation + lacks
         };
         let original = method.amount(method.allocation + lacks);
         let step = Step::new(method.clone(), to);
-        method
-            .grows_to(to)
-            .then(|| grant.change(&step, Reason::GetsBack { original }))
+        method.grows_to(to).then(|| grant.change(&step, Reason::GetsBack { original }))
     };
     reduced.filter_map(change).collect()
 }

@@ -14,19 +14,15 @@ use crate::tuning::TUNING;
 
 /// Takes as much surplus as the node lacks after it has `granted` this much to scale-ups. Unused leads go before caches.
 pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: Size) {
-    let refused: Size = (grants.iter().filter_map(|g| g.refused))
-        .map(|request| request.extra)
-        .sum();
+    let refused: Size =
+        (grants.iter().filter_map(|g| g.refused)).map(|request| request.extra).sum();
     // A balloon takes seconds to free memory, so it starts while the next step of a rise is not due yet.
     let next_steps = (granted - memory.for_extra(Size::ZERO)).clamp(Size::ZERO, granted);
     let for_guests = refused + next_steps - memory.being_freed;
     let for_node = memory.buffer + memory.set_aside - memory.slack() - memory.free_after_shrinks();
     let mut lacks = for_guests.max(for_node);
-    let cause = if for_guests >= for_node {
-        ReclaimCause::Growth
-    } else {
-        memory.cause(Size::ZERO)
-    };
+    let cause =
+        if for_guests >= for_node { ReclaimCause::Growth } else { memory.cause(Size::ZERO) };
 
     let mut holders = Vec::from_iter(grants.iter_mut().filter_map(|grant| {
         let surplus = grant.offer().surplus.clone()?;
@@ -59,10 +55,7 @@ pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: S
 
 /// Gives free memory to the page caches that ask for it, by priority. Nothing is free while any guest waits for memory or must shrink.
 pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
-    if grants
-        .iter()
-        .all(|g| !matches!(g.allowed().cache, Some(CacheRequest::Grow { .. })))
-    {
+    if grants.iter().all(|g| !matches!(g.allowed().cache, Some(CacheRequest::Grow { .. }))) {
         return;
     }
     let is_contested = memory.unknown.is_some()
@@ -72,9 +65,7 @@ pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     let mut free = if is_contested {
         Size::ZERO
     } else {
-        memory
-            .for_caches()
-            .min(capacity_for(Demand::Extra, 0, grants, memory).0)
+        memory.for_caches().min(capacity_for(Demand::Extra, 0, grants, memory).0)
     };
 
     let largest = memory.largest_cache(grants.iter().map(|g| g.measured().grown_cache).sum());

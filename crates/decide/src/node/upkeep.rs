@@ -41,13 +41,7 @@ pub(crate) fn upkeep(
         let Some(configured) = live.configured else {
             continue;
         };
-        let guest = Guest {
-            vm,
-            method,
-            configured,
-            grant: live.grant,
-            state,
-        };
+        let guest = Guest { vm, method, configured, grant: live.grant, state };
         outdated.extend(guest.outdated_shrink(is_node_running_out, now));
         outdated.extend(guest.size_without_balloon(now));
 
@@ -82,11 +76,7 @@ pub(crate) fn upkeep(
         upkeep.file_updates.push((vm, FileUpdate::RestoreVcpus));
     }
     for LiveGuest { vm, .. } in guests {
-        let differs = vm
-            .cpu
-            .vcpus
-            .get()
-            .is_some_and(|plugged| plugged != vm.cpu.configured);
+        let differs = vm.cpu.vcpus.get().is_some_and(|plugged| plugged != vm.cpu.configured);
         let is_idle =
             vm.running_changes.is_empty() && changes.iter().all(|change| change.vm != vm.id);
         if vm.configured_options.has_vcpu_slots
@@ -104,10 +94,7 @@ pub(crate) fn upkeep(
 fn size_after(update: FileUpdate, vm: &VmView) -> Mib {
     match update {
         FileUpdate::Size(_, size) => size,
-        FileUpdate::RestoreBalloon => vm
-            .configured_options
-            .balloon
-            .unwrap_or(vm.memory.configured),
+        FileUpdate::RestoreBalloon => vm.configured_options.balloon.unwrap_or(vm.memory.configured),
         FileUpdate::DeleteMinimum => vm.memory.configured,
         FileUpdate::StopAutoBallooning | FileUpdate::RestoreVcpus | FileUpdate::FollowVcpus => {
             size_at_start(vm)
@@ -129,11 +116,7 @@ fn virtio_mem_step(
         rested: state.balloon.rested(now),
     };
     let step = state.virtio_mem.next_step(vm, circumstances, now)?;
-    if let VirtioMemStep::Request {
-        to: VirtioMem::REST,
-        ..
-    } = step
-    {
+    if let VirtioMemStep::Request { to: VirtioMem::REST, .. } = step {
         learned.forget_failed_shrinks(vm.id, Method::VirtioMem);
     }
     Some(step)
@@ -186,11 +169,7 @@ impl Guest<'_> {
         }
         // pvestatd sets a new target every ten seconds, so this cannot wait until the size has settled.
         let is_live = own.iter().all(|change| change.method.moves_balloon())
-            && self
-                .grant
-                .allowed()
-                .method
-                .is_some_and(Method::moves_balloon);
+            && self.grant.allowed().method.is_some_and(Method::moves_balloon);
         let is_set = !own.is_empty() || balloon.set_by() == SetBy::Agent;
         let is_moved = (is_set && !self.only_plugs(own)) || self.awaits_shares();
         (is_live && is_moved && !is_edited).then(|| self.end_of_auto_ballooning())
@@ -231,9 +210,7 @@ impl Guest<'_> {
         memory.virtio_mem.is_some()
             && !memory.auto_ballooning().can_lower()
             && memory.is_balloon_empty()
-            && changes
-                .iter()
-                .all(|change| change.to.value() >= memory.configured.as_f64())
+            && changes.iter().all(|change| change.to.value() >= memory.configured.as_f64())
     }
 
     /// Whether only auto-ballooning keeps the agent from testing or using virtio-mem.
@@ -289,9 +266,7 @@ impl Guest<'_> {
 
     /// The update that writes the guest's lasting size to its file, if the file has another one.
     fn file_update(&self) -> Option<FileUpdate> {
-        let Self {
-            vm, method, grant, ..
-        } = self;
+        let Self { vm, method, grant, .. } = self;
         let memory = &vm.memory;
         let options = &vm.configured_options;
         let size = size_for_file(vm, method.position.to_mib());
@@ -312,10 +287,8 @@ impl Guest<'_> {
         }
         // A guest has all its memory until its balloon driver runs, which also sends the statistics.
         grant.allowed().wanted?;
-        let rests_at_configured = grant
-            .offer()
-            .resting_size
-            .is_some_and(|size| size + method.grain() > self.configured);
+        let rests_at_configured =
+            grant.offer().resting_size.is_some_and(|size| size + method.grain() > self.configured);
         let is_pending =
             |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
         let has_pending = vm.pending.iter().any(is_pending);

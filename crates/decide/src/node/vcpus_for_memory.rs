@@ -24,10 +24,7 @@ pub(crate) fn apply(
     for grant in of_cpu {
         let id = grant.standing().vm;
         if grant.allocation_delta() > Size::ZERO
-            && let Some(need) = learned
-                .state(id, Resource::Cpu)
-                .load_memory
-                .need(snapshot.at)
+            && let Some(need) = learned.state(id, Resource::Cpu).load_memory.need(snapshot.at)
             && let Some(vm) = snapshot.vms.get(&id)
         {
             let memory = of_memory.iter().find(|g| g.standing().vm == id);
@@ -75,10 +72,6 @@ fn cut(grant: &mut Grant, need: NeedOfLoad, counts_on: Mib, limit: MemoryLimit) 
         grant.cancel(Reason::MemoryStillRises);
     } else {
         let wants = method.amount(*to);
-        grant.cancel(Reason::VcpusFollowMemory {
-            memory,
-            limit,
-            wants,
-        });
+        grant.cancel(Reason::VcpusFollowMemory { memory, limit, wants });
     }
 }

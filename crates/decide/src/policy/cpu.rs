@@ -59,17 +59,10 @@ impl CpuRule {
         let is_full = full.is_some();
         self.window.record(observation, most, is_full);
         let waited = full.and_then(|_| self.need_with_waiting(observation));
-        let grow = |used| {
-            (
-                self.when_full(observation, waited),
-                full_use(observation, used),
-            )
-        };
+        let grow = |used| (self.when_full(observation, waited), full_use(observation, used));
         let demand = Demand {
             need: clamp_size(mean(observation.usage), observation.max),
-            grow: full
-                .filter(|_| observation.allocation < observation.max)
-                .map(grow),
+            grow: full.filter(|_| observation.allocation < observation.max).map(grow),
             is_full,
             waited,
             grows: (observation.allocation * FULL, FULL_FOR),
@@ -81,10 +74,7 @@ impl CpuRule {
     /// enough at any time in this tick, the mean usage of that time.
     fn measure(&mut self, observation: &Observation<'_>) -> (Size, Option<Size>) {
         // Usage above the allocation comes from clock errors or from QEMU's own threads. It is not a need of the guest.
-        let most_possible = observation
-            .allocation
-            .max(self.allocation)
-            .min(observation.max);
+        let most_possible = observation.allocation.max(self.allocation).min(observation.max);
         // After a change, the throttling and the bursts that have ended can belong to the old size.
         let is_changed = observation.allocation != self.allocation;
         let throttled = observation.under_pressure && !is_changed;
@@ -119,10 +109,7 @@ impl CpuRule {
                 full = None;
             }
         }
-        (
-            most,
-            full.map(|full| clamp_size(mean(full), observation.max)),
-        )
+        (most, full.map(|full| clamp_size(mean(full), observation.max)))
     }
 
     /// The size for a VM that uses its whole allocation. If the waiting time of its vCPUs does not show the need, the
@@ -144,8 +131,7 @@ impl CpuRule {
     /// Whether the VM became full soon after a change. A full VM can have waited for a cooldown since then.
     fn was_just_changed(&self, now: Moment) -> bool {
         let soon = SAME_RISE.saturating_add(self.full_for);
-        self.changed
-            .is_some_and(|at| at <= now && now.since(at) <= soon)
+        self.changed.is_some_and(|at| at <= now && now.since(at) <= soon)
     }
 
     /// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation, or if the vCPUs
@@ -154,9 +140,7 @@ impl CpuRule {
         let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
         let (allocation, samples) = (observation.allocation, samples_with_waiting(observation));
         let waiting = Size::from(waiting)
-            * length(observation.usage)
-                .div_duration_f64(length(&samples))
-                .max(1.0);
+            * length(observation.usage).div_duration_f64(length(&samples)).max(1.0);
         // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show
         // how much more the VM needs.
         let used = clamp_size(mean(&samples), allocation);
@@ -173,9 +157,7 @@ impl CpuRule {
 
 /// The samples in which the threads waited. Threads wait for a CPU limit only while the usage is at that limit.
 fn samples_with_waiting(observation: &Observation<'_>) -> Vec<Sample> {
-    let is_throttled = observation
-        .throttled
-        .is_some_and(|fraction| fraction.fraction() > 0.0);
+    let is_throttled = observation.throttled.is_some_and(|fraction| fraction.fraction() > 0.0);
     let at_limit = |sample: &Sample| sample.value * CLEARLY_MORE >= observation.allocation;
     let mut samples = observation.usage.to_vec();
     if is_throttled && samples.iter().any(at_limit) {
@@ -188,17 +170,14 @@ fn samples_with_waiting(observation: &Observation<'_>) -> Vec<Sample> {
 pub(super) fn full_use(observation: &Observation<'_>, used: Size) -> Reason {
     let usage = observation.resource.amount(used);
     let least = observation.allocation * (1.0 - FULL);
-    let waiting = observation
-        .waiting
-        .filter(|waiting| Size::from(*waiting) >= least);
+    let waiting = observation.waiting.filter(|waiting| Size::from(*waiting) >= least);
     match (observation.throttled, waiting) {
         (Some(held_back), _) if held_back.fraction() > 0.0 => {
             Reason::Throttled { usage, held_back }
         }
-        (_, Some(waiting)) if used < observation.allocation * FULL => Reason::WaitsForCpu {
-            usage,
-            waiting: Amount::Cpu(waiting),
-        },
+        (_, Some(waiting)) if used < observation.allocation * FULL => {
+            Reason::WaitsForCpu { usage, waiting: Amount::Cpu(waiting) }
+        }
         _ => Reason::Saturated { usage },
     }
 }

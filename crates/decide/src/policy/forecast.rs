@@ -69,16 +69,9 @@ impl Forecast {
             return want;
         }
         self.limit_shrink(observation, &mut want);
-        let ahead = [
-            observation.second_of_week,
-            observation.second_of_week + LEAD,
-        ];
+        let ahead = [observation.second_of_week, observation.second_of_week + LEAD];
         let [present, next] = ahead.map(quarter);
-        let expecting = if self.expected(next) > self.expected(present) {
-            next
-        } else {
-            present
-        };
+        let expecting = if self.expected(next) > self.expected(present) { next } else { present };
         let Some(expected) = self.expected(expecting) else {
             return want;
         };
@@ -135,10 +128,8 @@ impl Forecast {
         quarter: u32,
         to: Size,
     ) -> Option<(Size, Size)> {
-        let (expected, most) = (
-            self.expected(quarter)?,
-            observation.allocation.min(observation.max),
-        );
+        let (expected, most) =
+            (self.expected(quarter)?, observation.allocation.min(observation.max));
         let size = without_small_shrink(observation, with_headroom(observation, expected));
         (to < most && expected >= grows_at(observation, to)).then(|| (size.min(most), expected))
     }
@@ -151,11 +142,7 @@ impl Forecast {
                 present.peak = present.peak.max(need);
             }
             present => {
-                let ended = present.replace(OpenQuarter {
-                    quarter,
-                    since: now,
-                    peak: need,
-                });
+                let ended = present.replace(OpenQuarter { quarter, since: now, peak: need });
                 match ended {
                     Some(ended) if now.since(ended.since) > EXPIRES_AFTER => {
                         self.quarters = Arc::default()
@@ -169,9 +156,7 @@ impl Forecast {
 
     /// Keeps the peak of a quarter that is over.
     fn store_peak(&mut self, quarter: u32, peak: Size) {
-        let peaks = Arc::make_mut(&mut self.quarters)
-            .entry(quarter)
-            .or_default();
+        let peaks = Arc::make_mut(&mut self.quarters).entry(quarter).or_default();
         // Two decimals are enough and limit the stored size.
         peaks.push_back(Size((peak.0 * 100.0).round() / 100.0));
         while peaks.len() > DAYS {
@@ -244,11 +229,7 @@ fn grows_at(observation: &Observation<'_>, size: Size) -> Size {
 fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
     let (has, size) = (observation.allocation, with_headroom(observation, expected));
     let grows_at = grows_at(observation, has);
-    if expected < grows_at {
-        size.min(has)
-    } else {
-        size.max(has + (has - grows_at))
-    }
+    if expected < grows_at { size.min(has) } else { size.max(has + (has - grows_at)) }
 }
 
 /// `size`, or the present size if the shrink would be small. Otherwise an idle VM would follow a falling forecast in every
@@ -261,10 +242,7 @@ fn without_small_shrink(observation: &Observation<'_>, size: Size) -> Size {
 
 /// The reason for a size that covers the `expected` need of `quarter`.
 fn peak_ahead(observation: &Observation<'_>, expected: Size, quarter: u32) -> Reason {
-    Reason::PeakAhead {
-        expected: observation.resource.amount(expected),
-        at: clock(quarter),
-    }
+    Reason::PeakAhead { expected: observation.resource.amount(expected), at: clock(quarter) }
 }
 
 /// The start of a quarter as text: `09:00`.

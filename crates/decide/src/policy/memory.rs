@@ -98,10 +98,7 @@ impl MemoryRule {
 
     /// The peak of the last three hours, with headroom.
     pub(super) fn size_for_peak(&self, observation: &Observation<'_>) -> Size {
-        with_headroom(
-            observation,
-            self.window.peak(observation.now, TUNING.peak_window),
-        )
+        with_headroom(observation, self.window.peak(observation.now, TUNING.peak_window))
     }
 
     /// The memory beyond the least size. For consecutive scale-ups it is 0, 1, 3, 7 … times the reserve. An increase
@@ -118,11 +115,7 @@ impl MemoryRule {
             Some(rise) => (has, (rise.doublings + 1).min(TUNING.most_doublings)),
             None => (has, 0),
         };
-        self.rise = Some(Rise {
-            at: now,
-            allocation,
-            doublings,
-        });
+        self.rise = Some(Rise { at: now, allocation, doublings });
         let margin = Size::from(memory_margin(value.to_mib(), observation.configured_memory));
         margin * f64::from(2_u32.pow(doublings) - 1)
     }
@@ -133,11 +126,7 @@ pub(super) fn growth_threshold(observation: &Observation<'_>, size: Size) -> Siz
     // The reserve depends on the need. Each round leaves at most a quarter of the error.
     let has = size.to_mib();
     let closer = |need, _round| {
-        has.saturating_sub(least_free_of(
-            observation.kind,
-            observation.configured_memory,
-            need,
-        ))
+        has.saturating_sub(least_free_of(observation.kind, observation.configured_memory, need))
     };
     (0..3).fold(has, closer).into()
 }

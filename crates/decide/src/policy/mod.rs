@@ -207,11 +207,9 @@ pub(crate) fn memory_for_peak(own: &VmSettings, peak: Mib) -> Option<Mib> {
     let with_headroom = Size::from(peak) * (1.0 + rule.headroom.fraction());
     match own.policy {
         PolicyKind::Adaptive => Some(with_headroom.to_mib()),
-        PolicyKind::Threshold => Some(
-            with_headroom
-                .max(Size::from(peak) / rule.high.fraction().max(0.01))
-                .to_mib(),
-        ),
+        PolicyKind::Threshold => {
+            Some(with_headroom.max(Size::from(peak) / rule.high.fraction().max(0.01)).to_mib())
+        }
         PolicyKind::Command => None,
     }
 }
@@ -232,14 +230,8 @@ fn with_margin(observation: &Observation<'_>, need: Size) -> Size {
 
 /// The smallest size of the method that is at least `amount`, within the limits.
 fn round_up_to_step(observation: &Observation<'_>, amount: Size) -> Size {
-    let Observation {
-        min, max, grain, ..
-    } = *observation;
-    let grain = if grain.0.is_finite() && grain > Size::ZERO {
-        grain
-    } else {
-        Size(1.0)
-    };
+    let Observation { min, max, grain, .. } = *observation;
+    let grain = if grain.0.is_finite() && grain > Size::ZERO { grain } else { Size(1.0) };
     // A rounding error must not add a step.
     let steps = ((amount - min) / grain - 1e-9).ceil();
     clamp_size(min + grain * steps, max).max(min.min(max))
@@ -247,11 +239,7 @@ fn round_up_to_step(observation: &Observation<'_>, amount: Size) -> Size {
 
 /// `value`, limited to 0 … `most`. NaN becomes 0.
 fn clamp_size(value: Size, most: Size) -> Size {
-    if value.0.is_nan() {
-        Size::ZERO
-    } else {
-        value.clamp(Size::ZERO, most.max(Size::ZERO))
-    }
+    if value.0.is_nan() { Size::ZERO } else { value.clamp(Size::ZERO, most.max(Size::ZERO)) }
 }
 
 /// The time that the samples cover.
@@ -263,11 +251,7 @@ fn length(samples: &[Sample]) -> Duration {
 pub(crate) fn mean(samples: &[Sample]) -> Size {
     let total = length(samples).as_secs_f64();
     let fraction = |sample: &Sample| {
-        if total > 0.0 {
-            sample.span.as_secs_f64() / total
-        } else {
-            1.0 / samples.len() as f64
-        }
+        if total > 0.0 { sample.span.as_secs_f64() / total } else { 1.0 / samples.len() as f64 }
     };
     samples.iter().map(|s| s.value * fraction(s)).sum()
 }

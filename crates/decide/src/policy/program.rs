@@ -34,9 +34,7 @@ pub(crate) fn question(
         min: resource.amount(min),
         max: resource.amount(max),
         step: resource.amount(observation.grain),
-        used: (observation.usage.iter())
-            .map(|sample| resource.amount(sample.value))
-            .collect(),
+        used: (observation.usage.iter()).map(|sample| resource.amount(sample.value)).collect(),
         waiting: observation.waiting.map(Amount::Cpu),
         short: observation.under_pressure,
     }
@@ -56,10 +54,7 @@ pub(crate) fn answered(
             return want_of_program(*amount, adaptive);
         }
         Some(ProgramAnswer::Keeps { asked }) if is_fresh(asked) => {
-            return want_of_program(
-                observation.resource.amount(observation.allocation),
-                adaptive,
-            );
+            return want_of_program(observation.resource.amount(observation.allocation), adaptive);
         }
         Some(ProgramAnswer::Wants { asked, .. } | ProgramAnswer::Keeps { asked }) => {
             let seconds = observation.now.since(*asked).as_secs();
@@ -76,20 +71,14 @@ pub(crate) fn answered(
         if waits || adaptive.amount < observation.allocation {
             (adaptive.amount, adaptive.reason) = (observation.allocation, Reason::Fits);
         }
-        adaptive.enough = adaptive
-            .enough
-            .max(observation.allocation)
-            .min(adaptive.amount);
+        adaptive.enough = adaptive.enough.max(observation.allocation).min(adaptive.amount);
         let outlook = adaptive.outlook.as_mut();
         if let Some(shrink) = outlook.and_then(|outlook| outlook.shrink.as_mut()) {
             shrink.not_before = shrink.not_before.max(until);
         }
     }
     Want {
-        reason: Reason::InPlaceOfProgram {
-            why,
-            adaptive: Box::new(adaptive.reason),
-        },
+        reason: Reason::InPlaceOfProgram { why, adaptive: Box::new(adaptive.reason) },
         ..adaptive
     }
 }

@@ -63,10 +63,7 @@ impl Vm {
             throttled: None,
             more_can_wait: false,
             overhead: 0.0,
-            settings: ResourceSettings {
-                patience: built_in_patience(resource),
-                ..RULE
-            },
+            settings: ResourceSettings { patience: built_in_patience(resource), ..RULE },
         }
     }
 
@@ -74,11 +71,7 @@ impl Vm {
         self.now = self.now + self.interval;
         let sample = Sample {
             at: self.now,
-            span: if self.resource == Resource::Cpu {
-                self.interval
-            } else {
-                Duration::ZERO
-            },
+            span: if self.resource == Resource::Cpu { self.interval } else { Duration::ZERO },
             value: Size(used),
         };
         self.ask(&[sample], under_pressure)

@@ -102,9 +102,9 @@ impl Policy for Threshold {
             need: usage,
             reason: match reason {
                 reason if amount != observation.allocation => reason,
-                _ if wanted >= amount + observation.grain => Reason::GrowthDelayed {
-                    wants: observation.resource.amount(wanted),
-                },
+                _ if wanted >= amount + observation.grain => {
+                    Reason::GrowthDelayed { wants: observation.resource.amount(wanted) }
+                }
                 _ => Reason::Fits,
             },
             outlook: Some(self.outlook(observation)),
@@ -179,13 +179,10 @@ impl Threshold {
     fn mean_waiting(&mut self, observation: &Observation<'_>, is_new: bool) -> Option<Cores> {
         let (at, span) = (observation.now, length(observation.usage));
         // A throttled VM also waits for its own limit, and the processes of a container wait for each other.
-        let is_throttled = observation
-            .throttled
-            .is_some_and(|fraction| fraction.fraction() > 0.0);
+        let is_throttled = observation.throttled.is_some_and(|fraction| fraction.fraction() > 0.0);
         let counts = observation.kind == GuestKind::Qemu && !is_throttled && !is_new;
-        let value = observation
-            .waiting
-            .map(|waiting| if counts { waiting.into() } else { Size::ZERO })?;
+        let value =
+            observation.waiting.map(|waiting| if counts { waiting.into() } else { Size::ZERO })?;
         self.waited.retain(|sample| sample.at <= at && !is_new);
         keep_last(&mut self.waited, at, CPU_MEAN);
         self.waited.push(Sample { at, span, value });
@@ -230,8 +227,7 @@ impl Threshold {
             self.held.clear();
             return size;
         }
-        self.held
-            .retain(|held| held.until <= now && now.since(held.until) <= rate.period);
+        self.held.retain(|held| held.until <= now && now.since(held.until) <= rate.period);
         match self.held.back_mut() {
             Some(last) if last.size == size => last.until = now,
             _ => self.held.push_back(PastSize { until: now, size }),
@@ -260,10 +256,9 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, fraction: f64) -> (
             _ if above => Reason::AboveThreshold { usage: shown, high },
             need @ Amount::Memory(_) => Reason::UnderMemoryPressure { need },
             Amount::Cpu(_) if is_saturated => full_use(observation, usage),
-            usage @ Amount::Cpu(_) => Reason::Throttled {
-                usage,
-                held_back: observation.throttled.unwrap_or_default(),
-            },
+            usage @ Amount::Cpu(_) => {
+                Reason::Throttled { usage, held_back: observation.throttled.unwrap_or_default() }
+            }
         };
         let position = (fraction - high.fraction()) / (1.0 - high.fraction()).max(f64::EPSILON);
         let more = size + step(observation.resource) * steps(&TIERS_UP, position);
@@ -316,10 +311,7 @@ fn without_first(samples: &[Sample], mut time: Duration) -> Vec<Sample> {
     let left = samples.iter().map(|sample| {
         let cut = time.min(sample.span);
         time -= cut;
-        Sample {
-            span: sample.span - cut,
-            ..*sample
-        }
+        Sample { span: sample.span - cut, ..*sample }
     });
     left.filter(|sample| !sample.span.is_zero()).collect()
 }
@@ -365,10 +357,7 @@ fn step(resource: Resource) -> Size {
 
 /// The number of steps for this position between the threshold and the end.
 fn steps(tiers: &[(f64, f64)], position: f64) -> f64 {
-    tiers
-        .iter()
-        .find(|(from, _)| position >= *from)
-        .map_or(1.0, |(_, steps)| *steps)
+    tiers.iter().find(|(from, _)| position >= *from).map_or(1.0, |(_, steps)| *steps)
 }
 
 #[cfg(test)]

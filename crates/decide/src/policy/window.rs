@@ -106,11 +106,7 @@ impl PeakWindow {
             return (None, None);
         };
         let need = |span| self.peak(now, span).max(waited.unwrap_or_default());
-        let size = |span| {
-            observation
-                .resource
-                .amount(size_for_peak(observation, need(span)))
-        };
+        let size = |span| observation.resource.amount(size_for_peak(observation, need(span)));
         let is_measured =
             waited.is_some() || self.full.highest_since(now - LONGEST) < self.peak(now, LONGEST);
         (
@@ -128,9 +124,7 @@ impl PeakWindow {
     /// Counts the last shrink as reversed if the VM `needs_more` within the window after it. A scale-up with another cause,
     /// such as a hint or a schedule, ends the shrink without a reversal.
     fn note_reversal(&mut self, now: Moment, rule: &Rule, needs_more: bool) {
-        let undone = self
-            .shrunk
-            .take_if(|_| needs_more || self.grown == Some(now));
+        let undone = self.shrunk.take_if(|_| needs_more || self.grown == Some(now));
         if needs_more && undone.is_some_and(|shrunk| now.since(shrunk) <= self.length(rule)) {
             self.reversals.push(now);
         }
@@ -149,8 +143,7 @@ impl PeakWindow {
 
     /// Whether the VM has been observed without an interruption for `span`.
     pub(super) fn observed_for(&self, now: Moment, span: Duration) -> bool {
-        self.observed_since
-            .is_some_and(|since| now.since(since) >= span)
+        self.observed_since.is_some_and(|since| now.since(since) >= span)
     }
 
     /// The wanted size: an immediate scale-up, or the peak of the window if its shrink is due.
@@ -185,20 +178,13 @@ impl PeakWindow {
             if demand.is_full || !self.observed_for(observation.now, TUNING.enough_window) {
                 observation.allocation
             } else {
-                with_headroom(
-                    observation,
-                    self.peak(observation.now, TUNING.enough_window),
-                )
+                with_headroom(observation, self.peak(observation.now, TUNING.enough_window))
             };
         Want {
             amount,
             enough: enough_now.min(amount),
             need: demand.need,
-            reason: if amount == observation.allocation {
-                Reason::Fits
-            } else {
-                reason
-            },
+            reason: if amount == observation.allocation { Reason::Fits } else { reason },
             outlook: Some(Outlook {
                 grows_at: Some(resource.amount(demand.grows.0)),
                 grows_after: demand.grows.1,
@@ -229,11 +215,7 @@ impl PeakWindow {
         let grown = self.grown.unwrap_or_default();
         // A peak can have ended just before the observation began.
         let start = self.observed_since?;
-        let start = if rule.keeps_growth {
-            start.max(grown)
-        } else {
-            start
-        };
+        let start = if rule.keeps_growth { start.max(grown) } else { start };
         let earliest = self.leaves_window(start - INSTANT, rule);
         // The excess above each peak begins when the next higher peak leaves the window. The first due excess decides.
         let higher = [None].into_iter().chain(self.peaks.iter().map(Some));

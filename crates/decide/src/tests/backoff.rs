@@ -64,9 +64,7 @@ fn a_container_that_got_its_memory_without_pct_can_grow_again_at_once() {
     done.outcome = Outcome::Partial(OutcomeCause::OnlyInKernel);
     done.now = Reading::known(to, NOW, Source::Cgroup);
     harness.learned.record_outcome(&done);
-    let end = harness
-        .learned
-        .backs_off_until(done.change.vm, Method::Limit, true, NOW);
+    let end = harness.learned.backs_off_until(done.change.vm, Method::Limit, true, NOW);
     assert_eq!(end, None);
 }
 

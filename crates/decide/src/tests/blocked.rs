@@ -9,30 +9,19 @@ fn every_kind_of_vm_that_is_not_ours_is_left_alone_with_its_reason() {
     let cases: [(Change, Reason); 6] = [
         (
             |vm| vm.owner = "pve2".parse().unwrap(),
-            Reason::OtherNode {
-                node: "pve2".parse().unwrap(),
-            },
+            Reason::OtherNode { node: "pve2".parse().unwrap() },
         ),
         (|vm| vm.template = true, Reason::Template),
         (|vm| vm.power = Power::Stopped, Reason::NotRunning),
         (
             |vm| vm.power = Power::Suspended("io-error".into()),
-            Reason::NotExecuting {
-                state: "io-error".into(),
-            },
+            Reason::NotExecuting { state: "io-error".into() },
         ),
         (
             |vm| vm.unreadable = Some("no cores".into()),
-            Reason::Unreadable {
-                why: "no cores".into(),
-            },
+            Reason::Unreadable { why: "no cores".into() },
         ),
-        (
-            |vm| vm.lock = Some("backup".into()),
-            Reason::Locked {
-                lock: "backup".into(),
-            },
-        ),
+        (|vm| vm.lock = Some("backup".into()), Reason::Locked { lock: "backup".into() }),
     ];
     for (change, expected) in cases {
         let mut busy = vm(101);
@@ -54,21 +43,12 @@ fn without_quorum_or_while_paused_nothing_is_changed() {
     harness.snapshot.cluster.quorate = Reading::unknown("not mounted");
     assert_eq!(
         harness.reason(101, Resource::Cpu),
-        Reason::Unmeasured {
-            why: Missing::Quorum("not mounted".into())
-        }
+        Reason::Unmeasured { why: Missing::Quorum("not mounted".into()) }
     );
     harness.snapshot.cluster.quorate = Reading::known(true, NOW, Source::Proc);
-    harness.snapshot.cluster.pause = Some(Pause {
-        by: "root".into(),
-        since: NOW,
-        reason: "".into(),
-        cluster: true,
-    });
-    assert_eq!(
-        harness.reason(101, Resource::Cpu),
-        Reason::Paused { by: "root".into() }
-    );
+    harness.snapshot.cluster.pause =
+        Some(Pause { by: "root".into(), since: NOW, reason: "".into(), cluster: true });
+    assert_eq!(harness.reason(101, Resource::Cpu), Reason::Paused { by: "root".into() });
 }
 
 #[test]
@@ -97,9 +77,7 @@ fn unknown_is_never_a_reason_to_change() {
         assert!(plan.changes.is_empty());
         assert_eq!(
             plan.verdicts[0].reason,
-            Reason::Unmeasured {
-                why: Missing::Text("cpu.stat is gone".into())
-            }
+            Reason::Unmeasured { why: Missing::Text("cpu.stat is gone".into()) }
         );
     }
 }
@@ -108,9 +86,7 @@ fn unknown_is_never_a_reason_to_change() {
 fn readings_that_stopped_coming_count_as_unknown() {
     let mut harness = Harness::with_vms([vm(101)]);
     harness.snapshot.at = NOW + Duration::from_secs(60);
-    let Reason::Unmeasured { why } = harness.reason(101, Resource::Cpu) else {
-        panic!()
-    };
+    let Reason::Unmeasured { why } = harness.reason(101, Resource::Cpu) else { panic!() };
     assert!(why.to_string().contains("60 s old"), "{why}");
 }
 
@@ -124,16 +100,11 @@ fn a_cooldown_survives_a_restart_and_a_wrong_clock() {
     harness.vm(101).cpu.vcpus = Reading::known(1, harness.snapshot.at, Source::Qemu);
     let stored = serde_json::to_string(&harness.learned).unwrap();
     harness.learned = serde_json::from_str(&stored).unwrap();
-    assert!(matches!(
-        harness.reason(101, Resource::Cpu),
-        Reason::CoolingDown { .. }
-    ));
+    assert!(matches!(harness.reason(101, Resource::Cpu), Reason::CoolingDown { .. }));
     // The clock is set back by a day: the VM waits for one cooldown, not for a day.
     harness.snapshot.at = harness.snapshot.at - Duration::from_secs(86_400);
     harness.snapshot = later(harness.snapshot.clone(), Duration::ZERO);
-    let Reason::CoolingDown { until } = harness.reason(101, Resource::Cpu) else {
-        panic!()
-    };
+    let Reason::CoolingDown { until } = harness.reason(101, Resource::Cpu) else { panic!() };
     assert!(until.since(harness.snapshot.at) <= Duration::from_secs(10));
 }
 
@@ -162,10 +133,7 @@ fn three_failures_in_a_row_open_the_breaker_and_time_closes_it() {
     assert_eq!(opened.len(), 1, "one notice within five minutes");
     assert!(matches!(
         harness.reason(101, Resource::Cpu),
-        Reason::BackingOff {
-            method: Method::Vcpus,
-            ..
-        }
+        Reason::BackingOff { method: Method::Vcpus, .. }
     ));
     harness.snapshot = later(harness.snapshot.clone(), Duration::from_secs(300));
     assert_eq!(harness.tick().changes.len(), 1, "tried again");
@@ -192,22 +160,14 @@ fn shrinks_that_failed_do_not_delay_the_scale_up_of_a_guest_that_is_under_pressu
             took: Duration::ZERO,
         });
     }
-    let backoff = |grows| {
-        harness
-            .learned
-            .backs_off_until(id, Method::Balloon, grows, at)
-    };
+    let backoff = |grows| harness.learned.backs_off_until(id, Method::Balloon, grows, at);
     assert_eq!((backoff(false).is_some(), backoff(true)), (true, None));
     harness.vm(101).memory.need = memory_need(4000).map(|mut need| {
         need.available = Some(Mib(50));
         need
     });
     let plan = harness.tick();
-    assert!(
-        plan.changes.iter().any(Change::grows),
-        "{:?}",
-        plan.verdicts
-    );
+    assert!(plan.changes.iter().any(Change::grows), "{:?}", plan.verdicts);
 }
 
 #[test]
@@ -222,10 +182,7 @@ fn a_mode_other_than_auto_shows_the_recommendation_and_changes_nothing() {
         plan.verdicts[0].reason.to_string(),
         "uses its whole allocation (2 cores), so the agent recommends 4 cores (mode: recommend)"
     );
-    assert_eq!(
-        plan.verdicts[0].recommended,
-        Some(Amount::Cpu(Cores::whole(4)))
-    );
+    assert_eq!(plan.verdicts[0].recommended, Some(Amount::Cpu(Cores::whole(4))));
 }
 
 /// Simulates a VM whose load changes every quarter of an hour. Returns the minutes at which its CPU was changed.
@@ -253,9 +210,7 @@ fn changes_of_a_swinging_load(caps: Caps, hours: u32) -> Vec<u32> {
 /// The largest number of changes in any window of `minutes` minutes.
 fn most_within(changed: &[u32], minutes: u32) -> usize {
     let from = |first: &u32| {
-        let within = changed
-            .iter()
-            .filter(|at| (*first..*first + minutes).contains(at));
+        let within = changed.iter().filter(|at| (*first..*first + minutes).contains(at));
         within.count()
     };
     changed.iter().map(from).max().unwrap_or(0)
@@ -265,27 +220,15 @@ fn most_within(changed: &[u32], minutes: u32) -> usize {
 fn caps_on_changes_hold_in_every_hour_and_day_and_over_restarts() {
     let caps = |per_hour, per_day| Caps { per_hour, per_day };
     let free = changes_of_a_swinging_load(caps(None, None), 30);
-    assert!(
-        most_within(&free, 60) > 4 && most_within(&free, 1440) > 20,
-        "{free:?}"
-    );
-    for (per_hour, per_day) in [
-        (Some(2), None),
-        (Some(4), None),
-        (None, Some(6)),
-        (Some(3), Some(9)),
-    ] {
+    assert!(most_within(&free, 60) > 4 && most_within(&free, 1440) > 20, "{free:?}");
+    for (per_hour, per_day) in
+        [(Some(2), None), (Some(4), None), (None, Some(6)), (Some(3), Some(9))]
+    {
         let changed = changes_of_a_swinging_load(caps(per_hour, per_day), 30);
         let hour = most_within(&changed, 60);
         let day = most_within(&changed, 1440);
-        assert!(
-            per_hour.is_none_or(|most| hour <= most as usize),
-            "{hour} of {per_hour:?}"
-        );
-        assert!(
-            per_day.is_none_or(|most| day <= most as usize),
-            "{day} of {per_day:?}"
-        );
+        assert!(per_hour.is_none_or(|most| hour <= most as usize), "{hour} of {per_hour:?}");
+        assert!(per_day.is_none_or(|most| day <= most as usize), "{day} of {per_day:?}");
         assert!(changed.len() > 5, "it still changes: {changed:?}");
     }
 }
@@ -300,28 +243,16 @@ fn a_shrink_leaves_the_last_change_to_a_scale_up_and_shortage_waits_for_no_cap()
     harness.vm(101).cpu.usage = cpu_usage(0.4);
     // 55 minutes: the shrink is due after 50.
     for _ in 0..660 {
-        assert!(
-            harness.step().changes.is_empty(),
-            "a shrink would be the last one"
-        );
+        assert!(harness.step().changes.is_empty(), "a shrink would be the last one");
     }
     let reason = harness.reason(101, Resource::Cpu);
+    assert!(matches!(reason, Reason::ChangeCapReached { most: 2, .. }), "{reason:?}");
     assert!(
-        matches!(reason, Reason::ChangeCapReached { most: 2, .. }),
-        "{reason:?}"
-    );
-    assert!(
-        reason
-            .to_string()
-            .starts_with("the limit of 2 changes per hour delays this change until")
+        reason.to_string().starts_with("the limit of 2 changes per hour delays this change until")
     );
     harness.vm(101).cpu.usage = cpu_usage(4.0);
     harness.snapshot = later(harness.snapshot.clone(), TICK);
-    assert_eq!(
-        harness.step().changes.len(),
-        1,
-        "a scale-up may be the last one"
-    );
+    assert_eq!(harness.step().changes.len(), 1, "a scale-up may be the last one");
     let under_pressure = |mut need: vm_autoscale_model::MemoryNeed| {
         need.available = Some(Mib(50));
         need
@@ -329,11 +260,7 @@ fn a_shrink_leaves_the_last_change_to_a_scale_up_and_shortage_waits_for_no_cap()
     for need in [4000, 5000, 6000] {
         harness.vm(101).memory.need = memory_need(need).map(under_pressure);
         harness.snapshot = later(harness.snapshot.clone(), TICK);
-        assert_eq!(
-            harness.step().changes.len(),
-            1,
-            "under pressure with a need of {need}"
-        );
+        assert_eq!(harness.step().changes.len(), 1, "under pressure with a need of {need}");
     }
 }
 
@@ -352,9 +279,7 @@ fn the_last_allowed_scale_up_restores_the_configured_memory_and_names_the_cap() 
     let last = harness.step().changes.remove(0);
     assert_eq!(last.to, configured_size, "{last}");
     assert!(
-        last.reason
-            .to_string()
-            .ends_with("because changes.per_day allows no further scale-up"),
+        last.reason.to_string().ends_with("because changes.per_day allows no further scale-up"),
         "{last}"
     );
 }
@@ -367,9 +292,7 @@ fn a_reached_cap_does_not_keep_a_vm_below_its_original_size() {
         busy.configured_options.vcpus = Some(configured_size);
         let mut harness = Harness::with_vms([busy]);
         harness.profile().changes.per_day = Some(2);
-        let state = harness
-            .learned
-            .state_mut(101.try_into().unwrap(), Resource::Cpu);
+        let state = harness.learned.state_mut(101.try_into().unwrap(), Resource::Cpu);
         state.count_change(NOW);
         state.count_change(NOW);
         assert_eq!(harness.tick().verdicts[0].target, target);

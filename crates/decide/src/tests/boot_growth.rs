@@ -7,21 +7,14 @@ use vm_autoscale_model::{Capability, CapabilityCause, VirtioMem};
 fn after_needs(needs: &[u64]) -> Harness {
     let mut vm = vm(101);
     let (memory, most) = (Mib::gib(8), Mib::gib(8));
-    (
-        vm.configured_options.memory,
-        vm.configured_options.virtio_mem,
-    ) = (memory, most);
+    (vm.configured_options.memory, vm.configured_options.virtio_mem) = (memory, most);
     (vm.configured_options.balloon, vm.configured_options.shares) = (None, None);
     (vm.memory.balloon.configured, vm.memory.balloon.shares) = (None, None);
     vm.memory.configured = memory;
     vm.memory.total = Reading::known(memory, NOW, Source::Qemu);
     vm.memory.balloon.actual = vm.memory.total.clone();
     vm.memory.touched = Reading::known(Mib::gib(12), NOW, Source::Cgroup);
-    vm.memory.virtio_mem = Some(VirtioMem {
-        most,
-        requested: Mib::gib(4),
-        plugged: Mib::gib(4),
-    });
+    vm.memory.virtio_mem = Some(VirtioMem { most, requested: Mib::gib(4), plugged: Mib::gib(4) });
     vm.can.balloon = can(8, memory.0).balloon;
     vm.can.virtio_mem = Some(can(8, 2 * memory.0).balloon);
     let mut harness = Harness::with_vms([vm]);
@@ -41,10 +34,7 @@ fn size_at_boot(mut harness: Harness) -> Option<f64> {
     let vm = harness.vm(101);
     vm.uptime = Reading::known(Duration::from_secs(1), at, Source::Proc);
     vm.memory.resident = Reading::known(Mib(100), at, Source::Cgroup);
-    vm.memory.virtio_mem = Some(VirtioMem {
-        most: Mib::gib(8),
-        ..VirtioMem::default()
-    });
+    vm.memory.virtio_mem = Some(VirtioMem { most: Mib::gib(8), ..VirtioMem::default() });
     vm.can.balloon = Capability::blocked_by(CapabilityCause::NoDriver);
     vm.can.virtio_mem = Some(vm.can.balloon.clone());
     let changes = harness.tick().changes;

@@ -23,16 +23,12 @@ fn prepared() -> Harness {
 fn counted(harness: &mut Harness, uptimes: &[u64], peak: u64) -> u64 {
     let mut before = uptimes[0];
     for uptime in uptimes {
-        harness.snapshot = later(
-            harness.snapshot.clone(),
-            Duration::from_secs(uptime - before + 1),
-        );
+        harness.snapshot =
+            later(harness.snapshot.clone(), Duration::from_secs(uptime - before + 1));
         let at = harness.snapshot.at;
         let vm = harness.vm(101);
-        (vm.uptime, vm.memory.peak) = (
-            Reading::known(Duration::from_secs(*uptime), at, Source::Proc),
-            Some(Mib(peak)),
-        );
+        (vm.uptime, vm.memory.peak) =
+            (Reading::known(Duration::from_secs(*uptime), at, Source::Proc), Some(Mib(peak)));
         harness.tick();
         before = *uptime;
     }
@@ -45,16 +41,8 @@ fn a_ceiling_counts_whole_until_a_boot_has_shown_what_it_touches() {
     let mut harness = prepared();
     assert_eq!(counted(&mut harness, &[10], 5000), 16384);
     assert_eq!(counted(&mut harness, &[25], 5000), 5000);
-    assert_eq!(
-        counted(&mut harness, &[100], 9000),
-        5000,
-        "later growth is no part of the boot"
-    );
-    assert_eq!(
-        counted(&mut harness, &[10, 25], 15500),
-        16384,
-        "the guest clears its memory"
-    );
+    assert_eq!(counted(&mut harness, &[100], 9000), 5000, "later growth is no part of the boot");
+    assert_eq!(counted(&mut harness, &[10, 25], 15500), 16384, "the guest clears its memory");
 }
 
 #[test]
@@ -65,9 +53,7 @@ fn a_vm_that_already_runs_with_its_driver_counts_two_thirds() {
 #[test]
 fn a_silent_driver_is_remembered_but_a_reboot_is_no_silence() {
     let silence = |harness: &mut Harness| {
-        harness.vm(101).can.balloon = Capability::No {
-            why: CapabilityCause::NoDriver,
-        }
+        harness.vm(101).can.balloon = Capability::No { why: CapabilityCause::NoDriver }
     };
     let mut harness = prepared();
     let id = harness.vm(101).id;

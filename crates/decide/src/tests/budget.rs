@@ -13,27 +13,15 @@ pub(super) fn with_budget(budget: Budget) -> Harness {
     let mut harness = Harness::with_vms([busy]);
     let own = harness.profile();
     (own.budget.cpu, own.budget.memory) = (budget, budget);
-    let used = Consumption {
-        core_ms: 2 * 3_600_000,
-        mib_s: 2 * 1024 * 3600,
-    };
+    let used = Consumption { core_ms: 2 * 3_600_000, mib_s: 2 * 1024 * 3600 };
     let since = |until| PeriodConsumption { until, used };
-    let spent = BudgetUse {
-        day: since(NOW + HOUR),
-        month: since(NOW + HOUR * 48),
-    };
-    harness
-        .snapshot
-        .spent
-        .insert(101.try_into().unwrap(), spent);
+    let spent = BudgetUse { day: since(NOW + HOUR), month: since(NOW + HOUR * 48) };
+    harness.snapshot.spent.insert(101.try_into().unwrap(), spent);
     harness
 }
 
 pub(super) fn per_day(hours: u32) -> Budget {
-    Budget {
-        per_day: Some(Hours(hours)),
-        per_month: None,
-    }
+    Budget { per_day: Some(Hours(hours)), per_month: None }
 }
 
 #[test]
@@ -42,27 +30,13 @@ fn a_vm_whose_budget_is_used_up_does_not_grow_before_the_next_day() {
     assert!(harness.step().changes.is_empty());
     for resource in Resource::ALL {
         let reason = harness.reason(101, resource);
-        let is_budget = matches!(
-            &reason,
-            Reason::BudgetUsedUp {
-                budget: 2,
-                per: Per::Day,
-                ..
-            }
-        );
+        let is_budget = matches!(&reason, Reason::BudgetUsedUp { budget: 2, per: Per::Day, .. });
         assert!(is_budget, "{resource}: {reason}");
     }
     harness.snapshot = later(harness.snapshot.clone(), HOUR);
     assert_eq!(harness.step().changes.len(), 2, "the next day");
-    assert_eq!(
-        with_budget(per_day(3)).step().changes.len(),
-        2,
-        "the budget is not used up"
-    );
-    let month = Budget {
-        per_day: None,
-        per_month: Some(Hours(1)),
-    };
+    assert_eq!(with_budget(per_day(3)).step().changes.len(), 2, "the budget is not used up");
+    let month = Budget { per_day: None, per_month: Some(Hours(1)) };
     let mut harness = with_budget(month);
     harness.snapshot = later(harness.snapshot.clone(), HOUR);
     assert!(harness.step().changes.is_empty(), "the same month");
@@ -71,9 +45,8 @@ fn a_vm_whose_budget_is_used_up_does_not_grow_before_the_next_day() {
 #[test]
 fn the_memory_of_a_guest_under_pressure_grows_although_its_budget_is_used_up() {
     let mut harness = with_budget(per_day(1));
-    let outlook = harness.tick().verdicts[1]
-        .acts_when(vm_autoscale_model::GuestKind::Qemu, NOW)
-        .unwrap();
+    let outlook =
+        harness.tick().verdicts[1].acts_when(vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
     assert!(outlook.contains("under memory pressure"), "{outlook}");
     harness.vm(101).memory.need = memory_need(3900).map(|mut need| {
         (need.pressure, need.available) = (true, Some(Mib(96)));

@@ -43,10 +43,7 @@ fn obstacle(harness: &mut Harness) -> Option<CacheObstacle> {
 #[test]
 fn a_database_grows_by_what_it_has_read_and_keeps_that_for_an_hour() {
     let mut harness = node([database(101)], 40_000);
-    assert_eq!(
-        sizes(&mut harness, 4, until_it_fits),
-        [5696, 7296, 8896, 10_496]
-    );
+    assert_eq!(sizes(&mut harness, 4, until_it_fits), [5696, 7296, 8896, 10_496]);
     assert_eq!(sizes(&mut harness, 58, |_| 0), [0; 0]);
     assert_eq!(sizes(&mut harness, 10, |_| 0).last(), Some(&4096));
 }
@@ -111,24 +108,14 @@ fn a_cache_of_a_higher_priority_gets_the_memory_of_a_lower_one() {
 fn each_guest_that_does_not_grow_for_its_cache_has_a_reason() {
     type Case = (CacheObstacle, fn(&mut Harness));
     let cases: [Case; 6] = [
-        (CacheObstacle::Off, |it| {
-            it.profile().memory.grow_for_cache = false
-        }),
-        (CacheObstacle::NoMaximum, |it| {
-            it.profile().memory.max = None
-        }),
-        (CacheObstacle::NotAutomatic, |it| {
-            it.profile().mode = Mode::Recommend
-        }),
-        (CacheObstacle::AtCeiling, |it| {
-            it.vm(101).memory.configured = Mib::gib(4)
-        }),
+        (CacheObstacle::Off, |it| it.profile().memory.grow_for_cache = false),
+        (CacheObstacle::NoMaximum, |it| it.profile().memory.max = None),
+        (CacheObstacle::NotAutomatic, |it| it.profile().mode = Mode::Recommend),
+        (CacheObstacle::AtCeiling, |it| it.vm(101).memory.configured = Mib::gib(4)),
         (CacheObstacle::NoIdleMemory, |it| {
             it.snapshot.host.memory_available = Reading::known(Mib(4700), NOW, Source::Proc);
         }),
-        (CacheObstacle::Billed, |it| {
-            it.profile().budget.memory.per_day = Some(Hours(1000))
-        }),
+        (CacheObstacle::Billed, |it| it.profile().budget.memory.per_day = Some(Hours(1000))),
     ];
     for (expected, arrange) in cases {
         let mut harness = node([database(101)], 40_000);

@@ -48,12 +48,8 @@ fn the_nodes_capacity_goes_by_priority_and_fairly_within_one() {
     harness.vm(103).tags = vec!["autoscale-first".into()];
     // The limit is 14.4 cores. VM 103 gets 2 of the remaining 4.4 cores first.
     harness.snapshot.host.cpu_used = Reading::known(Cores::from_f64(10.0), NOW, Source::Proc);
-    let granted: Vec<_> = harness
-        .tick()
-        .changes
-        .iter()
-        .map(|c| (c.vm.get(), c.to.value()))
-        .collect();
+    let granted: Vec<_> =
+        harness.tick().changes.iter().map(|c| (c.vm.get(), c.to.value())).collect();
     assert_eq!(granted, [(103, 4.0), (101, 3.0), (102, 3.0)]);
 }
 
@@ -61,11 +57,7 @@ fn the_nodes_capacity_goes_by_priority_and_fairly_within_one() {
 pub(super) fn nearly_full(vms: impl IntoIterator<Item = VmView>, left: Mib) -> Harness {
     let mut harness = Harness::with_vms(vms);
     harness.settings.host.memory_overcommit = RATIO_OF_ONE;
-    let kept = harness
-        .settings
-        .host
-        .reserve_memory
-        .max(Mib(64 * 1024 / 10));
+    let kept = harness.settings.host.reserve_memory.max(Mib(64 * 1024 / 10));
     harness.snapshot.host.memory_available = Reading::known(left + kept, NOW, Source::Proc);
     harness
 }
@@ -90,10 +82,7 @@ fn vcpus_are_handed_out_up_to_the_ratio() {
     limited.cpu.usage = cpu_usage(1.2);
     let mut harness = Harness::with_vms([busy, limited]);
     harness.snapshot.host.unselected = Reading::known(
-        Unselected {
-            cores: Cores::whole(12),
-            untouched: Mib::ZERO,
-        },
+        Unselected { cores: Cores::whole(12), untouched: Mib::ZERO },
         NOW,
         Source::ConfigFile,
     );
@@ -142,10 +131,7 @@ fn a_vm_that_was_refused_grows_only_when_there_is_clearly_capacity() {
     let mut harness = nearly_full([holding(101, Mib::gib(4), 3700)], Mib::ZERO);
     assert!(granted(&mut harness).is_empty());
     let reason = |harness: &mut Harness| harness.reason(101, Resource::Memory).to_string();
-    assert_eq!(
-        reason(&mut harness),
-        "the node has too little free memory (0 MiB free)"
-    );
+    assert_eq!(reason(&mut harness), "the node has too little free memory (0 MiB free)");
     // A gibibyte must be free beyond the step of 64 MiB.
     leave(&mut harness, 1080);
     let waits = "the node had too little free memory recently; the VM waits until 1.06 GiB are free (now 1.05 GiB)";
@@ -232,10 +218,7 @@ fn a_vm_that_is_bound_to_memory_nodes_grows_only_by_their_free_memory() {
         "the NUMA nodes to which the VM is bound have too little memory (10 MiB free)"
     );
     harness.vm(101).memory.bound_free = free(128);
-    assert_eq!(
-        harness.tick().changes[0].to,
-        Amount::Memory(Mib(4096 + 128))
-    );
+    assert_eq!(harness.tick().changes[0].to, Amount::Memory(Mib(4096 + 128)));
     harness.vm(101).memory.bound_free = Some(Reading::unknown("node1 is gone"));
     let reason = harness.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::Unmeasured { .. }), "{reason:?}");
@@ -256,18 +239,12 @@ fn a_need_that_the_node_cannot_confirm_grows_no_vm_and_shrinks_no_other_vm() {
         let plan = harness.step();
         assert!(plan.changes.iter().all(|c| c.vm.get() != 101), "{plan:?}");
         assert!(
-            !plan
-                .verdicts
-                .iter()
-                .any(|v| matches!(v.reason, Reason::ReclaimedForNode { .. })),
+            !plan.verdicts.iter().any(|v| matches!(v.reason, Reason::ReclaimedForNode { .. })),
             "an honest VM shrinks because of a false report"
         );
     }
     let reason = harness.reason(101, Resource::Memory);
-    assert!(
-        matches!(reason, Reason::UnconfirmedNeed { .. }),
-        "{reason:?}"
-    );
+    assert!(matches!(reason, Reason::UnconfirmedNeed { .. }), "{reason:?}");
     // The node now confirms that the guest uses the memory, so the guest grows.
     let at = harness.snapshot.at;
     harness.vm(101).memory.touched = Reading::known(Mib(4100), at, Source::Cgroup);
@@ -288,13 +265,7 @@ fn a_scale_up_that_the_capacity_cuts_short_is_one_change_and_not_one_for_each_li
     own.cpu.method = CpuMethod::Cpulimit;
     let mut changes = Vec::new();
     for tick in 0..20 {
-        let has = harness
-            .vm(101)
-            .cpu
-            .limit
-            .get()
-            .flatten()
-            .unwrap_or(Cores::whole(8));
+        let has = harness.vm(101).cpu.limit.get().flatten().unwrap_or(Cores::whole(8));
         let at = harness.snapshot.at;
         let usage = cpu_usage(has.as_f64()).value().cloned().map(|mut usage| {
             usage.throttled = Some(vm_autoscale_model::Percent::whole(50));
@@ -354,8 +325,5 @@ fn a_vm_that_waits_behind_a_higher_priority_names_the_capacity_that_the_other_vm
     harness.settings.profiles.insert("last".into(), last);
     harness.vm(102).tags = vec!["autoscale-last".into()];
     let reason = harness.reason(102, Resource::Memory).to_string();
-    assert!(
-        reason.contains("until 1.5 GiB are free (now 1.25 GiB"),
-        "{reason}"
-    );
+    assert!(reason.contains("until 1.5 GiB are free (now 1.25 GiB"), "{reason}");
 }

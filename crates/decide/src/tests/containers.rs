@@ -29,14 +29,10 @@ fn a_container_has_a_gap_only_while_the_agent_would_give_it_more() {
     };
     assert!(after(|_| {}));
     assert!(after(|it| it.vm(101).lock = Some("backup".into())));
-    assert!(after(
-        |it| it.snapshot.cluster.quorate = Reading::known(false, NOW, Source::Proc)
-    ));
+    assert!(after(|it| it.snapshot.cluster.quorate = Reading::known(false, NOW, Source::Proc)));
     assert!(!after(|it| it.profile().mode = Mode::Recommend));
     assert!(!after(|it| view(it).hard_limit = None));
-    assert!(!after(
-        |it| it.vm(101).hold = Some(Hold::Release { why: String::new() })
-    ));
+    assert!(!after(|it| it.vm(101).hold = Some(Hold::Release { why: String::new() })));
 }
 
 #[test]
@@ -46,12 +42,7 @@ fn a_gap_opens_only_on_a_node_with_spare_memory_and_closes_on_a_full_one() {
         harness.snapshot.host.memory_available = Reading::known(Mib(available), NOW, Source::Proc);
         has_gap(harness)
     };
-    let least = |hard| {
-        (0..64 * 1024)
-            .step_by(64)
-            .find(|available| with(hard, *available))
-            .unwrap()
-    };
+    let least = |hard| (0..64 * 1024).step_by(64).find(|available| with(hard, *available)).unwrap();
     let (opens, stays) = (least(16_384), least(17_039));
     assert!(stays > 0 && opens > stays + 655, "{opens} {stays}");
 }
@@ -64,10 +55,7 @@ fn only_memory_pressure_keeps_a_container_above_its_configured_size() {
         vm.container.as_mut().unwrap().under_pressure = under_pressure;
         let mut harness = Harness::with_vms([vm]);
         harness.tick();
-        harness
-            .learned
-            .keep_memory_until(101.try_into().unwrap(), NOW)
-            .is_some()
+        harness.learned.keep_memory_until(101.try_into().unwrap(), NOW).is_some()
     };
     assert!(is_held(16, None) && is_held(8, Some(NOW)));
     assert!(!is_held(8, None));

@@ -74,10 +74,7 @@ fn a_scale_up_does_not_wait_for_the_first_hour() {
     let mut harness = by_its_tag_alone(vm(101));
     harness.vm(101).cpu.usage = cpu_usage(2.0);
     let grown = live(&mut harness, 10);
-    assert!(
-        grown.iter().all(Change::grows) && !grown.is_empty(),
-        "{grown:?}"
-    );
+    assert!(grown.iter().all(Change::grows) && !grown.is_empty(), "{grown:?}");
 }
 
 #[test]
@@ -88,11 +85,7 @@ fn no_cpu_limit_is_introduced_where_there_was_none() {
     let mut harness = by_its_tag_alone(fixed.clone());
     let reason = harness.reason(101, Resource::Cpu);
     assert!(matches!(reason, Reason::NoMethod { .. }), "{reason:?}");
-    assert!(
-        live(&mut harness, 7000)
-            .iter()
-            .all(|c| c.method != Method::Cpulimit)
-    );
+    assert!(live(&mut harness, 7000).iter().all(|c| c.method != Method::Cpulimit));
     // A CPU limit that the admin set moves between the configured value and the VM's cores.
     fixed.configured_options.cpulimit = Some(Cores::whole(2));
     fixed.cpu.limit = Reading::known(Some(Cores::whole(2)), NOW, Source::Cgroup);
@@ -101,10 +94,7 @@ fn no_cpu_limit_is_introduced_where_there_was_none() {
     assert_eq!(limits.min, Some(Amount::vcpus(2)));
     assert_eq!(limits.max, Some(Amount::vcpus(8)));
     let changes = live(&mut harness, 9000);
-    assert!(
-        changes.iter().all(|c| c.method != Method::Cpulimit),
-        "{changes:?}"
-    );
+    assert!(changes.iter().all(|c| c.method != Method::Cpulimit), "{changes:?}");
 }
 
 #[test]
@@ -127,16 +117,10 @@ fn a_vm_above_its_maximum_comes_down_only_as_its_need_allows() {
 
 #[test]
 fn a_manual_value_stays_for_an_hour_unless_the_guest_is_under_pressure() {
-    let mut settings = VmSettings {
-        watch_first: Duration::ZERO,
-        ..VmSettings::default()
-    };
+    let mut settings = VmSettings { watch_first: Duration::ZERO, ..VmSettings::default() };
     settings.cpu.method = CpuMethod::Vcpus;
     let mut harness = by_its_tag_alone(vm(101));
-    harness
-        .settings
-        .profiles
-        .insert("default".to_owned(), settings);
+    harness.settings.profiles.insert("default".to_owned(), settings);
     let at = harness.snapshot.at;
     // The admin raised the value, so the VM does not shrink for an hour.
     harness.vm(101).cpu.vcpus = Reading::known(8, at, Source::Qemu);
@@ -156,10 +140,7 @@ fn a_vm_that_is_starved_at_its_own_maximum_does_not_fit() {
     live(&mut harness, 5);
     let verdict = &harness.tick().verdicts[0];
     let text = verdict.reason.to_string();
-    assert!(
-        text.starts_with("at maximum, wants about 5 cores"),
-        "{text}"
-    );
+    assert!(text.starts_with("at maximum, wants about 5 cores"), "{text}");
     assert!(verdict.wanted.unwrap().value() > 4.0, "{verdict:?}");
     harness.vm(101).cpu.usage = cpu_usage(3.0);
     live(&mut harness, 60);
@@ -201,10 +182,7 @@ fn a_balloon_that_proxmox_ve_moves_is_left_to_it_until_the_guest_needs_more() {
     harness.vm(101).memory.need = memory_need(1700);
     harness.snapshot = later(harness.snapshot.clone(), TICK);
     let change = live(&mut harness, 1).remove(0);
-    assert!(
-        change.grows() && matches!(change.reason, Reason::NeedRises { .. }),
-        "{change:?}"
-    );
+    assert!(change.grows() && matches!(change.reason, Reason::NeedRises { .. }), "{change:?}");
     // A minimum of the admin applies at once.
     let own = harness.profile();
     own.memory.min = Some(Mib::gib(8));
@@ -242,9 +220,7 @@ fn a_migration_days_after_the_last_change_does_not_restart_the_watch() {
     let (vm, written) = (101.try_into().unwrap(), harness.snapshot.at);
     let stored = harness.learned.vm_state(vm).unwrap().packed();
     harness.snapshot = later(harness.snapshot, HOUR * 48);
-    harness
-        .learned
-        .take_over(vm, stored, written, harness.snapshot.at);
+    harness.learned.take_over(vm, stored, written, harness.snapshot.at);
     // The policy observes the VM for half an hour.
     assert_ne!(live(&mut harness, 400), []);
 }
@@ -271,19 +247,12 @@ fn a_vm_without_a_method_that_uses_all_its_cores_is_at_its_maximum() {
         harness.vm(101).can.vcpus = Capability::blocked_by("CPU hotplug is off");
         harness.vm(101).cpu.usage = cpu_usage(0.2);
         let calm = harness.reason(101, Resource::Cpu);
-        assert!(
-            matches!(calm, Reason::Fixed { .. } | Reason::NoMethod { .. }),
-            "{calm:?}"
-        );
+        assert!(matches!(calm, Reason::Fixed { .. } | Reason::NoMethod { .. }), "{calm:?}");
         harness.vm(101).cpu.usage = cpu_usage(cores.into());
         let (max, wants) = (Amount::vcpus(cores), Amount::vcpus(cores + 1));
         assert_eq!(
             harness.reason(101, Resource::Cpu),
-            Reason::AtMax {
-                max,
-                wants,
-                is_ceiling: true
-            }
+            Reason::AtMax { max, wants, is_ceiling: true }
         );
     }
 }
@@ -298,9 +267,7 @@ fn a_vm_at_its_maximum_needs_a_power_cycle_only_if_all_its_vcpus_are_plugged() {
         harness.vm(101).cpu.usage = cpu_usage(max.into());
         let verdict = harness.tick().verdicts.remove(0);
         assert!(matches!(verdict.reason, Reason::AtMax { .. }));
-        let acts_when = verdict
-            .acts_when(vm_autoscale_model::GuestKind::Qemu, NOW)
-            .unwrap();
+        let acts_when = verdict.acts_when(vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
         assert_eq!(acts_when.contains("power cycled"), expected, "{acts_when}");
     }
 }
@@ -350,14 +317,7 @@ fn the_ceiling_of_the_balloon_is_named_only_if_no_dimms_follow() {
         let mut harness = Harness::with_vms([vm]);
         harness.profile().memory.method = method;
         let change = harness.tick().changes.remove(0);
-        assert_eq!(
-            (change.method, change.to),
-            (Method::Balloon, Amount::Memory(Mib(4096)))
-        );
-        assert_eq!(
-            change.reason.to_string().contains("ceiling"),
-            is_named,
-            "{change}"
-        );
+        assert_eq!((change.method, change.to), (Method::Balloon, Amount::Memory(Mib(4096))));
+        assert_eq!(change.reason.to_string().contains("ceiling"), is_named, "{change}");
     }
 }

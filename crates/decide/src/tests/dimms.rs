@@ -10,10 +10,7 @@ fn above_the_balloons_ceiling_dimms_go_on_in_sizes_of_the_ladder() {
     let plan = harness.tick();
     let change = &plan.changes[0];
     assert_eq!((change.method, change.from), (Method::Dimm, memory(4096)));
-    assert!(
-        change.to.value() > 4096.0 && change.to.value() % 512.0 == 0.0,
-        "{change:?}"
-    );
+    assert!(change.to.value() > 4096.0 && change.to.value() % 512.0 == 0.0, "{change:?}");
 }
 
 #[test]
@@ -21,10 +18,7 @@ fn below_its_ceiling_the_balloon_moves_first() {
     let mut vm = hungry(3000);
     vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
     let plan = Harness::with_vms([vm]).tick();
-    assert_eq!(
-        (plan.changes[0].method, plan.changes[0].to),
-        (Method::Balloon, memory(3584))
-    );
+    assert_eq!((plan.changes[0].method, plan.changes[0].to), (Method::Balloon, memory(3584)));
 }
 
 #[test]
@@ -35,10 +29,7 @@ fn a_dimm_adds_to_all_memory_also_while_some_is_in_the_balloon() {
     harness.profile().memory.method = MemoryMethod::Dimm;
     let change = harness.tick().changes.remove(0);
     assert_eq!((change.method, change.from), (Method::Dimm, memory(4096)));
-    assert!(
-        change.to.value() >= 4608.0 && change.to.value() % 512.0 == 0.0,
-        "{change:?}"
-    );
+    assert!(change.to.value() >= 4608.0 && change.to.value() % 512.0 == 0.0, "{change:?}");
 }
 
 #[test]
@@ -73,9 +64,7 @@ fn dimms_are_unplugged_only_when_switched_on_several_in_a_call() {
     (0..2500).for_each(|_| drop(harness.step()));
     assert!(matches!(
         harness.reason(101, Resource::Memory),
-        Reason::NoMethod {
-            why: MethodObstacle::UnplugOff
-        }
+        Reason::NoMethod { why: MethodObstacle::UnplugOff }
     ));
     // The default setting is no problem, and the outlook announces no shrink.
     let verdict = harness.tick().verdicts.remove(1);
@@ -83,10 +72,7 @@ fn dimms_are_unplugged_only_when_switched_on_several_in_a_call() {
     assert_eq!((problem, verdict.outlook.unwrap().shrink), (None, None));
     harness.profile().memory.unplug = true;
     let plan = harness.tick();
-    assert_eq!(
-        (plan.changes[0].method, plan.changes[0].to),
-        (Method::Dimm, memory(1536))
-    );
+    assert_eq!((plan.changes[0].method, plan.changes[0].to), (Method::Dimm, memory(1536)));
 }
 
 #[test]
@@ -100,10 +86,7 @@ fn memory_that_auto_ballooning_can_return_counts_towards_the_maximum() {
         let limits = &mut harness.profile().memory;
         (limits.method, limits.min, limits.max) =
             (MemoryMethod::Dimm, Some(Mib(4096)), Some(Mib(max)));
-        assert_eq!(
-            harness.tick().changes.first().map(|change| change.to),
-            total
-        );
+        assert_eq!(harness.tick().changes.first().map(|change| change.to), total);
     }
 }
 
@@ -118,9 +101,7 @@ fn a_pending_memory_stops_the_balloon_and_brings_no_dimms() {
         let mut harness = Harness::with_vms([vm]);
         let changes = Vec::from_iter((0..2500).flat_map(|_| harness.step().changes));
         assert!(
-            changes
-                .iter()
-                .all(|change| change.method == Method::Balloon && !change.grows()),
+            changes.iter().all(|change| change.method == Method::Balloon && !change.grows()),
             "{changes:?}"
         );
         let is_stopped = harness.reason(101, Resource::Memory)

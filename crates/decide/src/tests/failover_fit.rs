@@ -31,30 +31,18 @@ fn targets(plan: &Plan) -> Vec<(Method, Amount)> {
 }
 
 fn nowhere(most: Amount) -> Reason {
-    Reason::NoFailoverFit {
-        most,
-        node: "pve2".parse().unwrap(),
-    }
+    Reason::NoFailoverFit { most, node: "pve2".parse().unwrap() }
 }
 
 #[test]
 fn a_vm_grows_only_to_the_size_that_fits_the_other_node_with_the_most_capacity() {
     let alone = busy_beside([]).tick();
     let free = busy_beside([other("pve2", 64, Mib::gib(60))]).tick();
-    assert_eq!(
-        targets(&free),
-        targets(&alone),
-        "the node has capacity for all"
-    );
+    assert_eq!(targets(&free), targets(&alone), "the node has capacity for all");
     // 2 GiB of the other node's memory are its reserve.
-    let mut harness = busy_beside([
-        other("pve2", 3, Mib(2048 + 4352)),
-        other("pve3", 2, Mib::gib(4)),
-    ]);
-    let bounded = [
-        (Method::Balloon, Amount::Memory(Mib(4352))),
-        (Method::Vcpus, Amount::vcpus(3)),
-    ];
+    let mut harness =
+        busy_beside([other("pve2", 3, Mib(2048 + 4352)), other("pve3", 2, Mib::gib(4))]);
+    let bounded = [(Method::Balloon, Amount::Memory(Mib(4352))), (Method::Vcpus, Amount::vcpus(3))];
     assert_eq!(targets(&harness.tick()), bounded);
 }
 
@@ -64,10 +52,7 @@ fn without_capacity_elsewhere_it_stays_and_the_reason_names_the_node() {
     let plan = harness.tick();
     assert_eq!(plan.changes, []);
     let reasons: Vec<_> = plan.verdicts.iter().map(|v| v.reason.clone()).collect();
-    let expected = [
-        nowhere(Amount::vcpus(2)),
-        nowhere(Amount::Memory(Mib::gib(4))),
-    ];
+    let expected = [nowhere(Amount::vcpus(2)), nowhere(Amount::Memory(Mib::gib(4)))];
     assert_eq!(reasons, expected);
 }
 
@@ -123,8 +108,5 @@ fn a_page_cache_that_fits_no_other_node_still_grows_within_the_configured_size()
     let mut harness = busy_beside([other("pve2", 2, Mib::gib(6))]);
     *harness.vm(101) = super::page_cache::reading(101, 4);
     harness.vm(101).fails_over = true;
-    assert_eq!(
-        targets(&harness.tick()),
-        [(Method::Balloon, Amount::Memory(Mib::gib(6)))]
-    );
+    assert_eq!(targets(&harness.tick()), [(Method::Balloon, Amount::Memory(Mib::gib(6)))]);
 }

@@ -14,10 +14,7 @@ fn a_calm_vm_on_a_full_node() -> Harness {
         wait(&mut harness, minutes);
     }
     let held = harness.vm(102).memory.balloon.actual.get().unwrap();
-    assert!(
-        held > Mib::gib(9),
-        "the peak is still in its window: {held}"
-    );
+    assert!(held > Mib::gib(9), "the peak is still in its window: {held}");
     harness
 }
 
@@ -66,10 +63,7 @@ fn calm_vms_are_reduced_before_a_vm_in_need_is_refused() {
     let given = plan.changes[0].from.value() - plan.changes[0].to.value();
     above_reserve(&mut harness, given as u64);
     let plan = harness.step();
-    assert!(
-        plan.changes.iter().any(|c| c.vm.get() == 101 && c.grows()),
-        "{plan:?}"
-    );
+    assert!(plan.changes.iter().any(|c| c.vm.get() == 101 && c.grows()), "{plan:?}");
 }
 
 #[test]
@@ -80,14 +74,7 @@ fn the_shortage_of_a_node_is_made_good_once() {
     wait(&mut harness, 11);
     above_reserve(&mut harness, LOW);
     let mut freed = 0.0;
-    for Change {
-        vm,
-        method,
-        from,
-        to,
-        ..
-    } in harness.tick().changes
-    {
+    for Change { vm, method, from, to, .. } in harness.tick().changes {
         freed += from.value() - to.value();
         harness.vm(vm.get()).running_changes = vec![RunningChange { method, from, to }];
     }
@@ -107,10 +94,7 @@ fn the_least_important_are_reduced_first() {
     (twin.id, twin.tags) = (104.try_into().unwrap(), vec!["autoscale-lower".into()]);
     harness.learned.take_over(
         twin.id,
-        harness
-            .learned
-            .vm_state(102.try_into().unwrap())
-            .and_then(VmLearned::packed),
+        harness.learned.vm_state(102.try_into().unwrap()).and_then(VmLearned::packed),
         harness.snapshot.at,
         harness.snapshot.at,
     );
@@ -131,17 +115,12 @@ fn vcpus_are_not_taken_where_the_nodes_cpu_is_used_up() {
     let mut busy = vm(101);
     busy.cpu.usage = cpu_usage(2.0);
     let ratio = Some(Ratio::hundredths(100));
-    for (ratio, used, gives_up) in [
-        (ratio, 14.2_f64, false),
-        (None, 13.1, false),
-        (ratio, 8.0, true),
-    ] {
+    for (ratio, used, gives_up) in
+        [(ratio, 14.2_f64, false), (None, 13.1, false), (ratio, 8.0, true)]
+    {
         let mut harness = Harness::with_vms([calm.clone(), busy.clone()]);
         harness.settings.host.cpu_overcommit = ratio;
-        let others = Unselected {
-            cores: Cores::whole(6),
-            untouched: Mib::ZERO,
-        };
+        let others = Unselected { cores: Cores::whole(6), untouched: Mib::ZERO };
         harness.snapshot.host.unselected = Reading::known(others, NOW, Source::ConfigFile);
         let mut gave = 0;
         for tick in 0..160 {
@@ -207,10 +186,7 @@ fn only_a_vm_that_may_be_shrunk_is_reduced() {
         assert_eq!(gives_up(just_changed), gives, "{hours} hours");
     }
     for (lock, gives) in [("backup", true), ("migrate", false)] {
-        assert_eq!(
-            gives_up(|_, harness| harness.vm(102).lock = Some(lock.into())),
-            gives
-        );
+        assert_eq!(gives_up(|_, harness| harness.vm(102).lock = Some(lock.into())), gives);
     }
 }
 

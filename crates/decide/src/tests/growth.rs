@@ -73,10 +73,7 @@ fn a_present_need_goes_before_the_past_peak_of_a_neighbour_but_not_before_its_ha
 fn without_ranges() -> Node {
     let mut node = just_fitting();
     let settings = &mut node.harness.settings;
-    let plain = VmSettings {
-        profile: "plain".to_owned(),
-        ..VmSettings::default()
-    };
+    let plain = VmSettings { profile: "plain".to_owned(), ..VmSettings::default() };
     settings.profiles.insert("plain".to_owned(), plain);
     for id in [102, 103] {
         node.harness.vm(id).tags = vec!["autoscale-plain".to_owned()];
@@ -92,10 +89,7 @@ fn a_vm_without_a_range_gives_nothing_for_growth() {
     assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
     let account = node.step().account.unwrap();
     assert!(account.counts_on.obstacle.has_vms_without_range);
-    assert!(
-        counts_on(&mut node) < 9 * GIB,
-        "only the free GiB of the node is left"
-    );
+    assert!(counts_on(&mut node) < 9 * GIB, "only the free GiB of the node is left");
 }
 
 #[test]
@@ -111,10 +105,7 @@ fn on_an_overcommitted_node_a_vm_without_a_range_keeps_what_it_would_have_withou
     rise(&mut node, 0, 13 * GIB);
     node.run(10);
     let sizes = node.sizes();
-    assert!(
-        sizes[1] + sizes[2] >= at_configured_size[1] + at_configured_size[2],
-        "{sizes:?}"
-    );
+    assert!(sizes[1] + sizes[2] >= at_configured_size[1] + at_configured_size[2], "{sizes:?}");
 }
 
 #[test]
@@ -136,11 +127,7 @@ fn growth_never_rests_on_the_untouched_memory_of_the_growing_guest() {
     let mut node = without_ranges();
     node.touched[0] = 2 * GIB;
     rise(&mut node, 0, 13 * GIB);
-    assert!(
-        node.sizes().iter().sum::<u64>() <= node.capacity,
-        "{:?}",
-        node.sizes()
-    );
+    assert!(node.sizes().iter().sum::<u64>() <= node.capacity, "{:?}", node.sizes());
 }
 
 #[test]
@@ -189,10 +176,7 @@ fn the_sizes_and_the_growth_stay_within_the_bound() {
     let mut node = just_fitting();
     assert!(!rise(&mut node, 0, 23 * GIB));
     let growth = node.sizes()[0] - 8 * GIB;
-    assert!(
-        (10 * GIB..=49 * GIB * 6 / 5 - 48 * GIB).contains(&growth),
-        "{growth}"
-    );
+    assert!((10 * GIB..=49 * GIB * 6 / 5 - 48 * GIB).contains(&growth), "{growth}");
 }
 
 #[test]
@@ -231,10 +215,7 @@ fn write_max_memory(node: &mut Node, percent: u32) {
 
 /// Adds an unmanaged auto-ballooned VM that occupies this much above its minimum. The node's use stays the same.
 fn add_auto_ballooned(node: &mut Node, target: u32, above_minimum: u64) {
-    let mut others = AutoBallooned {
-        target: Percent::whole(target),
-        ..AutoBallooned::default()
-    };
+    let mut others = AutoBallooned { target: Percent::whole(target), ..AutoBallooned::default() };
     others.add(200.try_into().unwrap(), Mib(above_minimum), Mib::ZERO);
     node.harness.snapshot.host.demand.auto_ballooned = Some(others);
 }
@@ -244,11 +225,7 @@ fn a_guest_gets_what_it_can_count_on() {
     type Arrange = fn(&mut Node);
     let cases: [(&str, Arrange, u64); 5] = [
         ("neighbours with a range", |_| {}, 18),
-        (
-            "untouched memory",
-            |node| node.touched = vec![u64::MAX, 4 * GIB, 4 * GIB],
-            18,
-        ),
+        ("untouched memory", |node| node.touched = vec![u64::MAX, 4 * GIB, 4 * GIB], 18),
         ("a lower priority", |node| set_priority(node, 101, 1), 8),
         ("a written limit", |node| write_max_memory(node, 70), 10),
         (
@@ -267,11 +244,7 @@ fn a_guest_gets_what_it_can_count_on() {
         node.run(30);
         let figure = counts_on(&mut node).min(24 * GIB);
         assert!(figure >= at_least * GIB, "{what}: {figure}");
-        assert!(
-            rise(&mut node, 0, figure - 256),
-            "{what}: {:?} of {figure}",
-            node.sizes()
-        );
+        assert!(rise(&mut node, 0, figure - 256), "{what}: {:?} of {figure}", node.sizes());
     }
 }
 
@@ -287,10 +260,7 @@ fn the_agent_reclaims_to_stay_below_a_written_limit() {
         used < 48 * GIB && available.0 + GIB >= total.0 * 3 / 10,
         "{used} used, {available} of {total} available"
     );
-    assert!(
-        rise(&mut node, 2, 23 * GIB),
-        "the limit keeps no guest from its configured size"
-    );
+    assert!(rise(&mut node, 2, 23 * GIB), "the limit keeps no guest from its configured size");
 }
 
 #[test]
@@ -316,11 +286,7 @@ fn growth_in_use_goes_after_half_of_the_margins_which_return_after_the_job() {
     node.run(2);
     assert_eq!(node.run(10), []);
     let free = |node: &Node| {
-        node.sizes()
-            .iter()
-            .zip(&node.needs)
-            .map(|(has, need)| has.saturating_sub(*need))
-            .min()
+        node.sizes().iter().zip(&node.needs).map(|(has, need)| has.saturating_sub(*need)).min()
     };
     assert!(free(&node) >= Some(256), "{:?}", node.sizes());
 
@@ -353,20 +319,10 @@ fn unused_growth_goes_back_while_a_stopped_vm_with_pinned_memory_would_not_fit()
             is_expected: false,
             pins_memory: true,
         };
-        node.harness
-            .snapshot
-            .host
-            .demand
-            .starts
-            .insert(200.try_into().unwrap(), start);
+        node.harness.snapshot.host.demand.starts.insert(200.try_into().unwrap(), start);
         assert!(rise(&mut node, 0, 13 * GIB));
         node.needs[0] = GIB;
         node.run(30);
-        assert_eq!(
-            node.sizes()[0] == 8 * GIB,
-            goes_back,
-            "{size}: {:?}",
-            node.sizes()
-        );
+        assert_eq!(node.sizes()[0] == 8 * GIB, goes_back, "{size}: {:?}", node.sizes());
     }
 }

@@ -38,10 +38,7 @@ fn a_hint_raises_the_size_of_a_vm_only_until_the_hint_expires() {
     for _ in 0..2000 {
         harness.step();
     }
-    assert!(
-        harness.vm(101).cpu.vcpus.get().unwrap() <= 2,
-        "the need decides again"
-    );
+    assert!(harness.vm(101).cpu.vcpus.get().unwrap() <= 2, "the need decides again");
 }
 
 #[test]
@@ -55,9 +52,7 @@ fn a_verdict_lists_the_floor_of_each_hint_and_marks_the_one_that_decides() {
         overrules,
     };
     let plan = harness.tick();
-    let verdict = plan
-        .verdict(101.try_into().unwrap(), Resource::Cpu)
-        .unwrap();
+    let verdict = plan.verdict(101.try_into().unwrap(), Resource::Cpu).unwrap();
     assert_eq!(verdict.bounds, [floor(6, true), floor(4, false)]);
 }
 
@@ -72,18 +67,11 @@ fn a_hint_lifts_no_limit_and_takes_nothing() {
     let mut harness = hinted(1);
     harness.vm(101).cpu.usage = wants_four();
     harness.step();
-    assert_eq!(
-        harness.vm(101).cpu.vcpus.get(),
-        Some(4),
-        "the need is larger than the hint"
-    );
+    assert_eq!(harness.vm(101).cpu.vcpus.get(), Some(4), "the need is larger than the hint");
 
     let mut harness = hinted(6);
     harness.profile().mode = Mode::Recommend;
-    assert!(
-        harness.step().changes.is_empty(),
-        "the mode leaves changes to people"
-    );
+    assert!(harness.step().changes.is_empty(), "the mode leaves changes to people");
 }
 
 #[test]
@@ -98,9 +86,7 @@ fn the_outlook_names_the_size_to_which_a_hint_limits_the_next_shrink() {
     });
     let outlook = harness.outlook(Resource::Cpu);
     let mut changes = (0..700).flat_map(|_| harness.step().changes);
-    let shrink = changes
-        .find(|change| change.method == Method::Vcpus)
-        .unwrap();
+    let shrink = changes.find(|change| change.method == Method::Vcpus).unwrap();
     assert_eq!(outlook.shrink.unwrap().to, shrink.to);
 }
 

@@ -5,11 +5,8 @@ use super::capacity::holding;
 use super::*;
 use vm_autoscale_model::{Change, Pause, PolicyKind, ProgramAnswer};
 
-const POLICIES: [PolicyKind; 3] = [
-    PolicyKind::Adaptive,
-    PolicyKind::Threshold,
-    PolicyKind::Command,
-];
+const POLICIES: [PolicyKind; 3] =
+    [PolicyKind::Adaptive, PolicyKind::Threshold, PolicyKind::Command];
 
 /// The ways in which the agent learns of a kill.
 #[derive(Debug, Clone, Copy)]
@@ -23,11 +20,7 @@ enum PressureEvent {
 
 /// During a pause, a VM with `has` of its 16 GiB that has shown `pressure_event`, and needs 3000 MiB now.
 fn after(pressure_event: PressureEvent, policy: PolicyKind, has: Mib) -> Harness {
-    let before = if let PressureEvent::DropFrom(need) = pressure_event {
-        need
-    } else {
-        3000
-    };
+    let before = if let PressureEvent::DropFrom(need) = pressure_event { need } else { 3000 };
     let mut harness = Harness::with_vms([holding(101, has, before)]);
     harness.profile().policy = policy;
     harness.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
@@ -54,31 +47,18 @@ fn scale_ups(mut harness: Harness, minutes: u64) -> Vec<f64> {
     harness.snapshot.cluster.pause = None;
     let changes = (0..20).flat_map(|_| harness.step().changes);
     let grows = |change: &Change| change.method == Method::Balloon && change.grows();
-    changes
-        .filter(grows)
-        .map(|change| change.to.value())
-        .collect()
+    changes.filter(grows).map(|change| change.to.value()).collect()
 }
 
 #[test]
 fn with_every_policy_a_guest_grows_by_half_after_a_kill_unless_it_stays_idle() {
     for policy in POLICIES {
-        for pressure_event in [
-            PressureEvent::Counter,
-            PressureEvent::DropFrom(8000),
-            PressureEvent::Spike(8000),
-        ] {
+        for pressure_event in
+            [PressureEvent::Counter, PressureEvent::DropFrom(8000), PressureEvent::Spike(8000)]
+        {
             let harness = || after(pressure_event, policy, Mib::gib(8));
-            assert_eq!(
-                scale_ups(harness(), 1),
-                [12_288.0],
-                "{policy}, {pressure_event:?}"
-            );
-            assert_eq!(
-                scale_ups(harness(), 2),
-                [0.0; 0],
-                "{policy}, {pressure_event:?}"
-            );
+            assert_eq!(scale_ups(harness(), 1), [12_288.0], "{policy}, {pressure_event:?}");
+            assert_eq!(scale_ups(harness(), 2), [0.0; 0], "{policy}, {pressure_event:?}");
         }
     }
 }
@@ -92,10 +72,7 @@ fn a_guest_that_got_a_part_of_its_scale_up_gets_the_rest_and_no_more() {
 
 #[test]
 fn a_job_that_left_the_reserve_free_was_not_killed() {
-    for pressure_event in [
-        PressureEvent::DropFrom(14_700),
-        PressureEvent::Spike(14_000),
-    ] {
+    for pressure_event in [PressureEvent::DropFrom(14_700), PressureEvent::Spike(14_000)] {
         let harness = after(pressure_event, PolicyKind::Adaptive, Mib::gib(15));
         assert_eq!(scale_ups(harness, 1), [0.0; 0], "{pressure_event:?}");
     }
@@ -148,10 +125,7 @@ fn a_job_that_has_rested_close_to_the_maximum_was_not_killed() {
     }
     harness.vm(101).memory.need = memory_need(3000);
     let reason = harness.reason(101, Resource::Memory);
-    assert!(
-        !matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. }),
-        "{reason:?}"
-    );
+    assert!(!matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. }), "{reason:?}");
 }
 
 #[test]
@@ -159,10 +133,7 @@ fn a_kill_below_the_maximum_does_not_ask_for_a_higher_maximum() {
     let mut harness = after(PressureEvent::Counter, PolicyKind::Adaptive, Mib::gib(14));
     harness.snapshot.cluster.pause = None;
     harness.step();
-    assert_eq!(
-        harness.vm(101).memory.balloon.actual.get(),
-        Some(Mib::gib(16))
-    );
+    assert_eq!(harness.vm(101).memory.balloon.actual.get(), Some(Mib::gib(16)));
     assert_eq!(harness.reason(101, Resource::Memory), Reason::Fits);
 }
 
@@ -186,11 +157,9 @@ fn a_counted_kill_waits_some_seconds_for_the_confirmation_of_the_node() {
 
 #[test]
 fn a_value_that_was_set_by_hand_does_not_prevent_the_scale_up_after_a_kill() {
-    for pressure_event in [
-        PressureEvent::Counter,
-        PressureEvent::DropFrom(8000),
-        PressureEvent::Spike(8000),
-    ] {
+    for pressure_event in
+        [PressureEvent::Counter, PressureEvent::DropFrom(8000), PressureEvent::Spike(8000)]
+    {
         let mut harness = after(pressure_event, PolicyKind::Adaptive, Mib::gib(8));
         let own = harness.profile();
         own.hand_hold = Duration::from_secs(3600);
@@ -201,11 +170,9 @@ fn a_value_that_was_set_by_hand_does_not_prevent_the_scale_up_after_a_kill() {
 
 #[test]
 fn a_used_up_budget_does_not_prevent_the_scale_up_after_a_kill() {
-    for pressure_event in [
-        PressureEvent::Counter,
-        PressureEvent::DropFrom(8000),
-        PressureEvent::Spike(8000),
-    ] {
+    for pressure_event in
+        [PressureEvent::Counter, PressureEvent::DropFrom(8000), PressureEvent::Spike(8000)]
+    {
         let used_up = with_budget(per_day(1));
         let mut harness = after(pressure_event, PolicyKind::Adaptive, Mib::gib(8));
         (harness.settings, harness.snapshot.spent) = (used_up.settings, used_up.snapshot.spent);
@@ -274,8 +241,7 @@ fn a_shortage_from_before_a_scale_up_does_not_end_the_cooldown() {
     let vm = harness.vm(101);
     vm.memory.need = under_pressure;
     let (amount, asked) = (Amount::Memory(Mib::gib(8)), NOW);
-    vm.answers
-        .insert(Resource::Memory, ProgramAnswer::Wants { amount, asked });
+    vm.answers.insert(Resource::Memory, ProgramAnswer::Wants { amount, asked });
     let reason = harness.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::CoolingDown { .. }), "{reason:?}");
 }
@@ -285,8 +251,7 @@ fn a_guest_that_is_under_pressure_grows_by_half_although_its_program_keeps_the_s
     let mut harness = Harness::with_vms([holding(101, Mib::gib(8), 8100)]);
     harness.profile().policy = PolicyKind::Command;
     let vm = harness.vm(101);
-    vm.answers
-        .insert(Resource::Memory, ProgramAnswer::Keeps { asked: NOW });
+    vm.answers.insert(Resource::Memory, ProgramAnswer::Keeps { asked: NOW });
     vm.memory.need = memory_need(8100).map(|mut need| {
         need.available = Some(Mib(92));
         need

@@ -19,10 +19,7 @@ pub(super) fn prepared(id: u32) -> VmView {
 /// A node with these VMs, the built-in waiting times, and `free` MiB for them above their present sizes.
 pub(super) fn node_with(vms: impl IntoIterator<Item = VmView>, free: u64) -> Harness {
     let mut harness = Harness::with_vms(vms);
-    *harness.profile() = VmSettings {
-        shrink: Shrink::WhenNeeded,
-        ..VmSettings::default()
-    };
+    *harness.profile() = VmSettings { shrink: Shrink::WhenNeeded, ..VmSettings::default() };
     harness.profile().memory.max = Some(Mib::gib(16));
     harness.settings.host.max_memory = Percent::whole(100);
     let kept = 2048 + when_needed::BUFFER + 1;
@@ -73,14 +70,8 @@ fn a_rise_gets_its_need_its_margin_and_at_most_five_seconds_of_its_speed() {
             need += speed;
             run(&mut harness, 101, [need]);
             let (has, counted) = (size(&mut harness, 101), speed.min(1024));
-            assert!(
-                has >= need + 512 + 3 * counted - 64,
-                "{speed}: {has} for {need}"
-            );
-            assert!(
-                has <= SIZE.max(need + 512 + 5 * counted + 64),
-                "{speed}: {has} for {need}"
-            );
+            assert!(has >= need + 512 + 3 * counted - 64, "{speed}: {has} for {need}");
+            assert!(has <= SIZE.max(need + 512 + 5 * counted + 64), "{speed}: {has} for {need}");
         }
     }
 }
@@ -147,11 +138,8 @@ fn a_scale_up_starts_from_the_target_of_a_balloon_that_is_still_moving() {
     let mut harness = node_with([prepared(101)], 40_000);
     let first = run(&mut harness, 101, [1024, 2048]).remove(0);
     harness.vm(101).memory.balloon.actual = Reading::known(Mib(5000), NOW, Source::Qemu);
-    harness.vm(101).running_changes = vec![RunningChange {
-        method: first.method,
-        from: first.from,
-        to: first.to,
-    }];
+    harness.vm(101).running_changes =
+        vec![RunningChange { method: first.method, from: first.from, to: first.to }];
     let next = run(&mut harness, 101, [3072, 4096, 4900, 5900]).remove(0);
     assert_eq!(next.from, first.to);
 }

@@ -50,10 +50,7 @@ fn set_untouched(node: &mut Node, untouched: Mib) {
 }
 
 pub(super) fn set_priority(node: &mut Node, vm: u32, priority: u32) {
-    let own = VmSettings {
-        priority,
-        ..node.harness.profile().clone()
-    };
+    let own = VmSettings { priority, ..node.harness.profile().clone() };
     node.harness.settings.profiles.insert("other".into(), own);
     node.harness.vm(vm).tags = vec!["autoscale-other".into()];
 }
@@ -130,40 +127,27 @@ fn windows_is_reduced_last() {
     node.capacity = 21 * GIB;
     node.run(5);
     let sizes = node.sizes();
-    assert!(
-        sizes[0] < 6144 && sizes[1] < 6144 && sizes[2] == 8192,
-        "{sizes:?}"
-    );
+    assert!(sizes[0] < 6144 && sizes[1] < 6144 && sizes[2] == 8192, "{sizes:?}");
 
     let memory = Mib::gib(12);
     node.harness.snapshot.host.demand.requests = vec![MakeRoomRequest { memory, vm: None }];
     node.run(5);
     assert!(node.sizes()[2] < 8192);
-    assert!(
-        node.step().capacity.unwrap().lacks > Mib::gib(2),
-        "its memory admits no start"
-    );
+    assert!(node.step().capacity.unwrap().lacks > Mib::gib(2), "its memory admits no start");
 }
 
 #[test]
 fn a_fast_rise_gets_memory_before_the_margin_also_in_a_pause() {
     // The rise of one tick, in percent of the memory above the margin.
-    for (rise, is_paused, grows) in [
-        (10, false, false),
-        (75, false, true),
-        (10, true, false),
-        (75, true, true),
-    ] {
+    for (rise, is_paused, grows) in
+        [(10, false, false), (75, false, true), (10, true, false), (75, true, true)]
+    {
         let mut node = overcommitted();
         node.harness.snapshot.cluster.pause = is_paused.then(|| Pause::new("root", NOW, "", false));
         let has = node.harness.vm(101).memory.balloon.actual.get().unwrap().0;
         node.needs[0] += (has - node.needs[0] - 512) * rise / 100;
         let changes = node.step().changes;
-        assert_eq!(
-            changes.iter().any(Change::grows),
-            grows,
-            "{rise}, {is_paused}"
-        );
+        assert_eq!(changes.iter().any(Change::grows), grows, "{rise}, {is_paused}");
         assert!(!is_paused || changes.iter().all(Change::grows));
     }
 }
@@ -171,18 +155,8 @@ fn a_fast_rise_gets_memory_before_the_margin_also_in_a_pause() {
 #[test]
 fn the_safe_limit_follows_the_managed_vms() {
     let mut node = overcommitted();
-    let figure = |node: &mut Node| {
-        node.step()
-            .capacity
-            .unwrap()
-            .overcommit
-            .unwrap()
-            .to_string()
-    };
-    assert_eq!(
-        figure(&mut node),
-        "Overcommitted 1.72 times; safe up to 1.10 times"
-    );
+    let figure = |node: &mut Node| node.step().capacity.unwrap().overcommit.unwrap().to_string();
+    assert_eq!(figure(&mut node), "Overcommitted 1.72 times; safe up to 1.10 times");
     node.harness.profile().mode = Mode::Recommend;
     assert!(figure(&mut node).ends_with("up to 1.00 times"));
 }
@@ -197,11 +171,7 @@ fn untouched_memory_is_reclaimed_only_during_a_start() {
     assert!(total(&node).abs_diff(24 * GIB) < BUFFER / 4);
     node.harness.snapshot.host.demand.starting = Mib::ZERO;
     node.run(10);
-    assert_eq!(
-        node.sizes(),
-        [8192; 4],
-        "the neighbour does not use its memory"
-    );
+    assert_eq!(node.sizes(), [8192; 4], "the neighbour does not use its memory");
 }
 
 #[test]
@@ -249,11 +219,7 @@ fn headroom_leaves_the_memory_that_another_vm_has_just_got() {
         node.run(1);
         assert!(node.sizes()[index] >= node.needs[index] + 1024);
     }
-    assert!(
-        total(&node) <= node.capacity + 2 * 1088,
-        "{:?}",
-        node.sizes()
-    );
+    assert!(total(&node) <= node.capacity + 2 * 1088, "{:?}", node.sizes());
 }
 
 #[test]
@@ -265,11 +231,7 @@ fn below_the_reserve_a_vm_keeps_only_its_need() {
     }
     node.capacity = 5000;
     node.run(1);
-    assert!(
-        (3712..5000).contains(&node.sizes()[0]),
-        "{:?}",
-        node.sizes()
-    );
+    assert!((3712..5000).contains(&node.sizes()[0]), "{:?}", node.sizes());
 }
 
 #[test]
@@ -299,10 +261,7 @@ fn a_make_room_request_counts_as_a_start_until_its_vm_runs() {
     let mut node = just_fitting();
     let capacity = node.step().capacity.unwrap();
     assert_eq!(capacity.can_start, Mib(BUFFER + 10));
-    assert_eq!(
-        capacity.can_start_after_reclaiming,
-        capacity.overcommit.unwrap().left()
-    );
+    assert_eq!(capacity.can_start_after_reclaiming, capacity.overcommit.unwrap().left());
 
     let vm = Some(300.try_into().unwrap());
     let memory = Mib::gib(16);
@@ -333,10 +292,8 @@ fn the_lack_of_a_node_has_no_upper_end() {
 
 #[test]
 fn a_watched_vm_is_reduced_only_when_the_buffer_is_gone() {
-    let causes: [fn(&mut Node); 2] = [
-        |node| node.harness.learned = Learned::default(),
-        |node| set_uptime(node, 101, 30),
-    ];
+    let causes: [fn(&mut Node); 2] =
+        [|node| node.harness.learned = Learned::default(), |node| set_uptime(node, 101, 30)];
     for watch in causes {
         let mut node = Node::with(&[8]);
         watch(&mut node);
@@ -539,10 +496,8 @@ fn a_vm_does_not_get_back_what_was_reclaimed_for_the_arc() {
 
 #[test]
 fn a_higher_priority_does_not_give_the_part_of_a_vm_that_is_between_two_steps() {
-    let mut node = loaded(&[
-        (8, 1967, u64::MAX, Role::HighPriority),
-        (5, 2407, u64::MAX, Role::Plain),
-    ]);
+    let mut node =
+        loaded(&[(8, 1967, u64::MAX, Role::HighPriority), (5, 2407, u64::MAX, Role::Plain)]);
     (node.capacity, node.harness.snapshot.host.demand.arc) = (11_590, Mib(951));
     node.run(30);
     assert_eq!(node.sizes(), [7552, 2944]);

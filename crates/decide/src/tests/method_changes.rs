@@ -59,10 +59,7 @@ fn a_calm_vm_shrinks_only_by_the_present_method() {
 
     let mut harness = lowered(CpuMethod::Vcpus);
     assert_eq!(cores_after(&mut harness, 0.1), 2.0);
-    assert_eq!(
-        harness.reason(101, Resource::Cpu),
-        MethodObstacle::PreviousMethod.into()
-    );
+    assert_eq!(harness.reason(101, Resource::Cpu), MethodObstacle::PreviousMethod.into());
 }
 
 #[test]
@@ -71,10 +68,7 @@ fn the_balloon_of_a_vm_that_has_enough_memory_stays() {
     harness.vm(101).set_by_agent = vec![Method::Balloon];
     harness.profile().memory.method = MemoryMethod::Dimm;
     let plan = harness.tick();
-    assert_eq!(
-        (plan.verdicts[1].method, plan.changes),
-        (Some(Method::Balloon), vec![])
-    );
+    assert_eq!((plan.verdicts[1].method, plan.changes), (Some(Method::Balloon), vec![]));
 }
 
 #[test]
@@ -91,11 +85,8 @@ fn a_container_that_a_previous_limit_holds_at_its_maximum_is_not_called_unlimite
     let container = harness.vm(101);
     container.container = Some(Default::default());
     container.can = Capabilities::none("it is a container");
-    container.can.container = [(
-        Method::ContainerCpuLimit,
-        now(Amount::vcpus(1), Amount::vcpus(4)),
-    )]
-    .into();
+    container.can.container =
+        [(Method::ContainerCpuLimit, now(Amount::vcpus(1), Amount::vcpus(4)))].into();
     container.set_by_agent = vec![Method::ContainerCpuLimit];
     container.cpu.usage = cpu_usage(2.0);
     let reason = harness.reason(101, Resource::Cpu);
@@ -107,10 +98,8 @@ fn the_need_behind_a_cpu_limit_is_unknown_if_all_plugged_vcpus_run_or_wait() {
     for (waiting, is_known) in [(500, true), (1000, false)] {
         let mut limited = vm(101);
         limited.cpu.limit = Reading::known(Some(Cores::whole(1)), NOW, Source::Cgroup);
-        limited.cpu.usage = cpu_usage(1.0).map(|usage| CpuUsage {
-            waiting: Some(Cores::milli(waiting)),
-            ..usage
-        });
+        limited.cpu.usage =
+            cpu_usage(1.0).map(|usage| CpuUsage { waiting: Some(Cores::milli(waiting)), ..usage });
         limited.configured_options.cpulimit = Some(Cores::whole(1));
         let mut harness = Harness::with_vms([limited]);
         harness.profile().cpu.max = Some(Cores::whole(8));

@@ -26,13 +26,7 @@ fn a_vcpu_that_the_guest_ignores_is_reported_and_no_more_are_added() {
     vm.cpu.usage = cpu_usage(1.0);
     let mut harness = Harness::with_vms([vm]);
     let reason = harness.reason(101, Resource::Cpu);
-    assert_eq!(
-        reason,
-        Reason::GuestIgnores {
-            plugged: 4,
-            running: 1
-        }
-    );
+    assert_eq!(reason, Reason::GuestIgnores { plugged: 4, running: 1 });
     assert!(harness.tick().changes.is_empty());
 }
 
@@ -87,10 +81,8 @@ fn qemus_own_threads_count_only_for_a_cpu_limit() {
         (CpuMethod::Cpulimit, 1.0, 3.0, true),
     ] {
         let mut vm = vm(101);
-        vm.cpu.usage = cpu_usage(guest + 2.0).map(|usage| CpuUsage {
-            qemu_threads: Some(Cores::whole(2)),
-            ..usage
-        });
+        vm.cpu.usage = cpu_usage(guest + 2.0)
+            .map(|usage| CpuUsage { qemu_threads: Some(Cores::whole(2)), ..usage });
         let mut harness = Harness::with_vms([vm]);
         harness.profile().cpu.method = method;
         let verdict = harness.tick().verdicts.remove(0);
@@ -109,12 +101,7 @@ fn one_saturated_thread_is_distinguished_from_a_saturated_vm() {
     });
     let mut harness = Harness::with_vms([vm]);
     let reason = harness.reason(101, Resource::Cpu);
-    assert_eq!(
-        reason,
-        Reason::OneThread {
-            busiest: Percent::whole(99)
-        }
-    );
+    assert_eq!(reason, Reason::OneThread { busiest: Percent::whole(99) });
     assert!(reason.to_string().contains("more vCPUs do not help"));
 
     // The other vCPU is busy too.
@@ -129,11 +116,8 @@ fn one_saturated_thread_is_distinguished_from_a_saturated_vm() {
 #[test]
 fn a_guest_that_gives_no_vcpu_back_moves_by_the_cpu_limit_that_the_admin_set() {
     let mut vm = vm(101);
-    vm.can.vcpus = Capability::Now {
-        least: Amount::vcpus(1),
-        most: Amount::vcpus(8),
-        shrinks: false,
-    };
+    vm.can.vcpus =
+        Capability::Now { least: Amount::vcpus(1), most: Amount::vcpus(8), shrinks: false };
     vm.cpu.limit = Reading::known(Some(Cores::milli(500)), NOW, Source::Cgroup);
     vm.configured_options.cpulimit = Some(Cores::milli(500));
     vm.cpu.usage = cpu_usage(0.5);
@@ -142,11 +126,7 @@ fn a_guest_that_gives_no_vcpu_back_moves_by_the_cpu_limit_that_the_admin_set() {
     harness.profile().cpu.method = CpuMethod::Vcpus;
     harness.vm(101).cpu.limit = Reading::known(None, NOW, Source::Cgroup);
     harness.vm(101).cpu.usage = cpu_usage(2.0);
-    assert_eq!(
-        harness.tick().changes[0].method,
-        Method::Vcpus,
-        "upwards it moves on request"
-    );
+    assert_eq!(harness.tick().changes[0].method, Method::Vcpus, "upwards it moves on request");
 }
 
 #[test]
@@ -182,10 +162,7 @@ fn where_only_vcpus_may_move_the_cpu_limit_that_holds_the_vm_is_named() {
     let own = harness.profile();
     own.cpu.method = CpuMethod::Vcpus;
     let reason = harness.reason(101, Resource::Cpu).to_string();
-    assert!(
-        reason.contains("the guest's cpulimit allows no more than 2 cores"),
-        "{reason}"
-    );
+    assert!(reason.contains("the guest's cpulimit allows no more than 2 cores"), "{reason}");
 }
 
 /// VM 101, which uses `uses` of its 4 vCPUs, with a policy that would change the vCPUs at once.
@@ -216,18 +193,9 @@ fn keeps_manual_change(harness: &mut Harness, from: SizeValue) -> bool {
 
 #[test]
 fn the_agent_does_not_reverse_a_manual_change_but_may_continue_its_direction() {
-    assert!(
-        keeps_manual_change(&mut held_at_four(0.5), Some(2)),
-        "raised: nothing is taken"
-    );
-    assert!(
-        !keeps_manual_change(&mut held_at_four(0.5), Some(6)),
-        "cut: more is still taken"
-    );
-    assert!(
-        keeps_manual_change(&mut held_at_four(3.6), None),
-        "cut from all: nothing is given"
-    );
+    assert!(keeps_manual_change(&mut held_at_four(0.5), Some(2)), "raised: nothing is taken");
+    assert!(!keeps_manual_change(&mut held_at_four(0.5), Some(6)), "cut: more is still taken");
+    assert!(keeps_manual_change(&mut held_at_four(3.6), None), "cut from all: nothing is given");
 }
 
 #[test]
@@ -255,10 +223,7 @@ fn a_manual_value_is_also_held_above_the_maximum() {
     own.cpu.max = Some(Cores::whole(2));
     assert!(keeps_manual_change(&mut harness, Some(2)));
     let after = (0..60).flat_map(|_| harness.step().changes).next();
-    assert!(
-        after.is_some_and(|change| !change.grows()),
-        "then it comes down"
-    );
+    assert!(after.is_some_and(|change| !change.grows()), "then it comes down");
 }
 
 #[test]
@@ -305,9 +270,7 @@ fn after_a_dimm_that_stays_offline_no_more_is_plugged() {
     let why = |offline| {
         let mut vm = partly_offline(3700);
         vm.memory.offline = offline;
-        Harness::with_vms([vm])
-            .reason(101, Resource::Memory)
-            .to_string()
+        Harness::with_vms([vm]).reason(101, Resource::Memory).to_string()
     };
     let reported = why(Some(Mib(512)));
     assert!(reported.contains("not brought 512 MiB"), "{reported}");

@@ -18,22 +18,14 @@ fn plugs(harness: &mut Harness, minutes: u64, ignores: bool) -> Vec<(u64, bool)>
     for tick in 0..minutes * 12 {
         let at = harness.snapshot.at;
         harness.vm(101).uptime = Reading::known(Duration::from_secs(86_400), at, Source::Proc);
-        for change in harness
-            .tick()
-            .changes
-            .into_iter()
-            .filter(|it| it.method == Method::Vcpus)
-        {
+        for change in harness.tick().changes.into_iter().filter(|it| it.method == Method::Vcpus) {
             let plugged = change.to.value() as u32;
             let cpu = &mut harness.vm(101).cpu;
             cpu.vcpus = Reading::known(plugged, at, Source::Qemu);
             cpu.idle = if ignores { plugged - 1 } else { 0 };
             let outcome = match cpu.idle {
                 0 => Outcome::Applied,
-                _ => Outcome::Partial(OutcomeCause::VcpusOffline {
-                    plugged,
-                    running: 1,
-                }),
+                _ => Outcome::Partial(OutcomeCause::VcpusOffline { plugged, running: 1 }),
             };
             found.push((tick / 12, change.grows()));
             let now = Reading::known(change.to, at, Source::Qemu);
@@ -80,9 +72,6 @@ fn a_boot_alone_plugs_nothing() {
     assert_eq!(plugs(&mut harness, 1, false), []);
     let cpu = &mut harness.vm(101).cpu;
     cpu.is_booting = false;
-    cpu.usage = cpu
-        .usage
-        .clone()
-        .map(|_| cpu_usage(0.05).value().unwrap().clone());
+    cpu.usage = cpu.usage.clone().map(|_| cpu_usage(0.05).value().unwrap().clone());
     assert_eq!(plugs(&mut harness, 5, false), []);
 }

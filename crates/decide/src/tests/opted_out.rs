@@ -24,10 +24,7 @@ fn reduced() -> Harness {
 fn memory_targets(harness: &mut Harness) -> Vec<Amount> {
     harness.snapshot = later(harness.snapshot.clone(), Duration::from_secs(60));
     let changes = harness.tick().changes.into_iter();
-    changes
-        .filter(|change| change.method == Method::Balloon)
-        .map(|change| change.to)
-        .collect()
+    changes.filter(|change| change.method == Method::Balloon).map(|change| change.to).collect()
 }
 
 #[test]
@@ -37,11 +34,7 @@ fn the_memory_returns_in_every_way_of_opting_out_also_after_a_restart() {
         harness.learned =
             serde_json::from_str(&serde_json::to_string(&harness.learned).unwrap()).unwrap();
         opt_out(&mut harness);
-        assert_eq!(
-            memory_targets(&mut harness),
-            [Amount::Memory(Mib::gib(16))],
-            "{way}"
-        );
+        assert_eq!(memory_targets(&mut harness), [Amount::Memory(Mib::gib(16))], "{way}");
     }
 }
 
@@ -60,9 +53,7 @@ fn a_guest_that_is_not_selected_has_no_verdict_and_is_forgotten_at_its_size() {
 fn a_guest_is_not_forgotten_while_the_file_of_its_last_shrink_is_unread() {
     let mut harness = reduced();
     let id = harness.vm(101).id;
-    harness
-        .learned
-        .start_cool_down(id, Resource::Memory, harness.snapshot.at);
+    harness.learned.start_cool_down(id, Resource::Memory, harness.snapshot.at);
     harness.vm(101).tags.clear();
     harness.vm(101).set_by_agent.clear();
     harness.tick();
@@ -113,10 +104,7 @@ fn a_vm_that_arrives_reduced_gets_its_memory_although_it_is_not_managed() {
     let mut harness = Harness::with_vms([]);
     harness.snapshot.host.demand.arrived.insert(arrived.id);
     harness.tick();
-    assert_eq!(
-        Vec::from_iter(harness.learned.possibly_reduced()),
-        [arrived.id]
-    );
+    assert_eq!(Vec::from_iter(harness.learned.possibly_reduced()), [arrived.id]);
     harness.snapshot.vms.insert(arrived.id, arrived);
     assert_eq!(memory_targets(&mut harness), [Amount::Memory(Mib::gib(16))]);
 }

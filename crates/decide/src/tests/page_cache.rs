@@ -32,11 +32,7 @@ const NO_CHANGE: [f64; 0] = [];
 
 #[test]
 fn with_every_policy_a_cache_grows_by_half_up_to_the_configured_size_and_stays() {
-    for policy in [
-        PolicyKind::Adaptive,
-        PolicyKind::Threshold,
-        PolicyKind::Command,
-    ] {
+    for policy in [PolicyKind::Adaptive, PolicyKind::Threshold, PolicyKind::Command] {
         let mut harness = Harness::with_vms([reading(101, 4)]);
         harness.profile().policy = policy;
         assert_eq!(sizes(&mut harness, 300), [6144.0, 8192.0], "{policy}");
@@ -70,10 +66,7 @@ fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_cause
     let reason = harness.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::KeepsCache { .. }), "{reason:?}");
     let rule = vm_autoscale_model::present::cache_rule(&reason).unwrap();
-    assert!(
-        rule.contains("for three hours") && rule.contains("for a day"),
-        "{rule}"
-    );
+    assert!(rule.contains("for three hours") && rule.contains("for a day"), "{rule}");
     assert_eq!(sizes(&mut harness, 179), NO_CHANGE);
     assert_ne!(sizes(&mut harness, 2), NO_CHANGE);
 
@@ -88,15 +81,10 @@ fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_cause
 fn two_caches_share_the_spare_memory() {
     let mut harness = with_spare([reading(101, 4), reading(102, 4)], 0);
     assert_eq!(sizes(&mut harness, 30), NO_CHANGE);
-    assert_eq!(
-        harness.reason(101, Resource::Memory),
-        Reason::NoMemoryForCache
-    );
+    assert_eq!(harness.reason(101, Resource::Memory), Reason::NoMemoryForCache);
     above_reserve(&mut harness, BUFFER + 2100);
     let changes = harness.step().changes;
-    let grown = changes
-        .iter()
-        .filter(|change| change.method == Method::Balloon);
+    let grown = changes.iter().filter(|change| change.method == Method::Balloon);
     let grown: Vec<f64> = grown.map(|change| change.to.value()).collect();
     assert_eq!(grown, [5120.0; 2]);
 }
@@ -115,10 +103,7 @@ fn a_need_is_served_before_a_cache_of_the_same_tick() {
 fn a_cache_leaves_a_reserve_on_the_numa_nodes_of_its_vm() {
     let mut harness = Harness::with_vms([reading(101, 4)]);
     harness.vm(101).memory.bound_free = Some(Reading::known(Mib(2200), NOW, Source::Proc));
-    assert_eq!(
-        harness.reason(101, Resource::Memory),
-        Reason::NoMemoryForCache
-    );
+    assert_eq!(harness.reason(101, Resource::Memory), Reason::NoMemoryForCache);
 }
 
 #[test]
@@ -144,10 +129,7 @@ fn a_cache_that_has_just_grown_is_reduced_on_a_full_node() {
     harness.snapshot.host.memory_available = Reading::known(Mib::gib(1), NOW, Source::Proc);
     harness.snapshot = later(harness.snapshot, TICK);
     let reason = harness.reason(101, Resource::Memory);
-    assert!(
-        matches!(reason, Reason::ReclaimedForNode { .. }),
-        "{reason:?}"
-    );
+    assert!(matches!(reason, Reason::ReclaimedForNode { .. }), "{reason:?}");
 }
 
 #[test]
@@ -166,10 +148,7 @@ fn the_last_allowed_scale_up_of_a_cache_also_gets_only_spare_memory() {
     assert_eq!(harness.step().changes.len(), 1);
     above_reserve(&mut harness, BUFFER);
     assert_eq!(sizes(&mut harness, 10), NO_CHANGE);
-    assert_eq!(
-        harness.reason(101, Resource::Memory),
-        Reason::NoMemoryForCache
-    );
+    assert_eq!(harness.reason(101, Resource::Memory), Reason::NoMemoryForCache);
 }
 
 #[test]

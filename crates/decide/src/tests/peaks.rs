@@ -33,25 +33,14 @@ fn live(harness: &mut Harness, until: u32) -> Vec<(u32, Change)> {
         let now = clock(harness);
         // Around 09:00 every tick counts. At other times, one tick a minute is enough.
         let near = (8 * HOUR + 3000..9 * HOUR + 600).contains(&now);
-        let demand = if (9 * HOUR..10 * HOUR).contains(&now) {
-            5.2
-        } else {
-            0.5
-        };
+        let demand = if (9 * HOUR..10 * HOUR).contains(&now) { 5.2 } else { 0.5 };
         let has = harness.vm(101).cpu.vcpus.get().unwrap();
         harness.vm(101).cpu.usage = cpu_usage(f64::min(demand, has.into()));
-        let wait = if near {
-            Duration::ZERO
-        } else {
-            Duration::from_secs(55)
-        };
+        let wait = if near { Duration::ZERO } else { Duration::from_secs(55) };
         harness.snapshot = later(harness.snapshot.clone(), wait);
         let at = clock(harness);
         let plan = harness.step();
-        let cpu = plan
-            .changes
-            .into_iter()
-            .filter(|c| c.method == Method::Vcpus);
+        let cpu = plan.changes.into_iter().filter(|c| c.method == Method::Vcpus);
         changes.extend(cpu.map(|change| (at, change)));
         // The last tick can be less than a minute after `until`.
         if clock(harness).wrapping_sub(until) < 60 {
@@ -88,15 +77,9 @@ fn vcpus_are_there_a_moment_before_nine_and_the_reason_says_why() {
     let lines: Vec<String> = peaks.iter().map(ToString::to_string).collect();
     assert_eq!(lines, ["5.2 cores from about 09:00, mon tue wed thu fri"]);
     // Until the peak begins, it is the reason why the VM has more than it needs.
-    assert!(matches!(
-        harness.reason(101, Resource::Cpu),
-        Reason::PeakAhead { .. }
-    ));
+    assert!(matches!(harness.reason(101, Resource::Cpu), Reason::PeakAhead { .. }));
     let busy = live(&mut harness, 9 * HOUR + 1800);
-    assert!(
-        busy.is_empty(),
-        "no more is needed, and nothing is given back: {busy:?}"
-    );
+    assert!(busy.is_empty(), "no more is needed, and nothing is given back: {busy:?}");
 }
 
 #[test]
@@ -121,10 +104,7 @@ fn no_peak_leads_beyond_the_maximum_or_against_the_mode() {
     (own.schedule, own.mode) = (Vec::new(), Mode::Recommend);
     assert!(live(&mut harness, 9 * HOUR - 3).is_empty());
     let plan = harness.tick();
-    assert_eq!(
-        plan.verdicts[0].recommended,
-        Some(Amount::Cpu(Cores::whole(4)))
-    );
+    assert_eq!(plan.verdicts[0].recommended, Some(Amount::Cpu(Cores::whole(4))));
 }
 
 #[test]
@@ -137,10 +117,7 @@ fn the_next_node_knows_the_peak() {
     harness.learned = Learned::default();
     harness.learned.take_over(id, overcommitted, now, now);
     let changes = live(&mut harness, 9 * HOUR - 3);
-    assert!(
-        matches!(changes[0].1.reason, Reason::PeakAhead { .. }),
-        "{changes:?}"
-    );
+    assert!(matches!(changes[0].1.reason, Reason::PeakAhead { .. }), "{changes:?}");
 }
 
 #[test]
@@ -155,8 +132,5 @@ fn nine_stays_nine_where_the_clocks_are_changed() {
     let monday = harness.settings.zone.second_of_week(harness.snapshot.at) / DAY;
     assert_eq!(monday, 0, "the day after");
     let changes = live(&mut harness, 9 * HOUR - 3);
-    assert!(
-        matches!(changes[0].1.reason, Reason::PeakAhead { .. }),
-        "{changes:?}"
-    );
+    assert!(matches!(changes[0].1.reason, Reason::PeakAhead { .. }), "{changes:?}");
 }

@@ -137,12 +137,7 @@ fn capacity(node: &Snapshot, limits: &HostLimits) -> (f64, f64) {
         let limit = vm.cpu.limit.get().unwrap().map_or(vcpus, Cores::as_f64);
         handed_out += vcpus.min(limit);
         let held = vm.memory.balloon.actual.get().unwrap().as_f64();
-        let configured = vm
-            .memory
-            .balloon
-            .configured
-            .unwrap()
-            .min(vm.memory.configured);
+        let configured = vm.memory.balloon.configured.unwrap().min(vm.memory.configured);
         let mut will_hold = held.max(configured.as_f64());
         for RunningChange { method, from, to } in &vm.running_changes {
             if *method == Method::Balloon {
@@ -155,18 +150,14 @@ fn capacity(node: &Snapshot, limits: &HostLimits) -> (f64, f64) {
         committed += (will_hold - vm.memory.resident.get().unwrap().as_f64()).max(0.0);
     }
     let by_use = limits.max_cpu.share_of(16.0) - host.cpu_used.get().unwrap().as_f64();
-    let by_ratio = limits
-        .cpu_overcommit
-        .map_or(f64::INFINITY, |ratio| ratio.times(16.0) - handed_out);
+    let by_ratio =
+        limits.cpu_overcommit.map_or(f64::INFINITY, |ratio| ratio.times(16.0) - handed_out);
     let available = host.memory_available.get().unwrap().as_f64();
     let kept = limits
         .reserve_memory
         .as_f64()
         .max(64.0 * 1024.0 - limits.max_memory.share_of(64.0 * 1024.0));
-    (
-        by_use.min(by_ratio) - cpu_in_hand,
-        available - kept - committed,
-    )
+    (by_use.min(by_ratio) - cpu_in_hand, available - kept - committed)
 }
 
 /// The time between two ticks: longer than a cooldown, but no interruption in the observation.

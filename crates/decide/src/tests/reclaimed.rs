@@ -86,11 +86,7 @@ const TROUBLES: [(&str, Trouble); 10] = [
     }),
     ("back-off", |it| {
         for _ in 0..3 {
-            ended(
-                it,
-                (4096, 8192),
-                Outcome::Refused(OutcomeCause::TargetIgnored),
-            );
+            ended(it, (4096, 8192), Outcome::Refused(OutcomeCause::TargetIgnored));
         }
     }),
 ];
@@ -147,10 +143,7 @@ fn a_balloon_that_pvestatd_has_filled_is_returned_and_only_then_taken_over() {
     harness.vm(101).lock = None;
     harness.tick();
     wait(&mut harness, 3);
-    assert_eq!(
-        harness.tick().upkeep.file_updates,
-        [(live.vm, FileUpdate::StopAutoBallooning)]
-    );
+    assert_eq!(harness.tick().upkeep.file_updates, [(live.vm, FileUpdate::StopAutoBallooning)]);
 }
 
 #[test]
@@ -162,18 +155,12 @@ fn a_pending_memory_does_not_stop_returning_memory() {
 
 #[test]
 fn returning_memory_overtakes_only_a_change_that_leaves_the_guest_too_little() {
-    for (need, from, to, overtakes) in [
-        (3900, 5120, 3840, true),
-        (3900, 3072, 16_384, false),
-        (2000, 5120, 3840, false),
-    ] {
+    for (need, from, to, overtakes) in
+        [(3900, 5120, 3840, true), (3900, 3072, 16_384, false), (2000, 5120, 3840, false)]
+    {
         let mut harness = reclaimed(need);
         running(&mut harness, from, to);
-        assert_eq!(
-            returned(&mut harness).is_some(),
-            overtakes,
-            "{need}: {from} to {to}"
-        );
+        assert_eq!(returned(&mut harness).is_some(), overtakes, "{need}: {from} to {to}");
     }
 }
 
@@ -215,11 +202,7 @@ fn a_vm_without_a_ceiling_never_keeps_a_balloon_with_which_a_copy_would_boot_sma
         (None, None, None),
         (None, Some(Mib(4096)), Some(FileUpdate::RestoreBalloon)),
         (Some(Mib(2048)), None, None),
-        (
-            Some(Mib(2048)),
-            Some(Mib(2048)),
-            Some(FileUpdate::DeleteMinimum),
-        ),
+        (Some(Mib(2048)), Some(Mib(2048)), Some(FileUpdate::DeleteMinimum)),
     ] {
         let mut harness = reclaimed(3900);
         let options = &mut harness.vm(101).configured_options;
@@ -241,12 +224,7 @@ fn a_vm_without_a_ceiling_never_keeps_a_balloon_with_which_a_copy_would_boot_sma
 #[test]
 fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
     let unrecorded = |harness: &mut Harness| {
-        harness
-            .tick()
-            .upkeep
-            .file_updates
-            .first()
-            .map(|(_, update)| *update)
+        harness.tick().upkeep.file_updates.first().map(|(_, update)| *update)
     };
     let mut harness = reclaimed(3900);
     let options = &mut harness.vm(101).configured_options;
@@ -258,19 +236,13 @@ fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
     harness.vm(101).lock = Some("backup".into());
     assert_eq!(unrecorded(&mut harness), None);
     harness.vm(101).lock = None;
-    assert_eq!(
-        unrecorded(&mut harness),
-        Some(FileUpdate::Size(Method::Balloon, Mib(6144)))
-    );
+    assert_eq!(unrecorded(&mut harness), Some(FileUpdate::Size(Method::Balloon, Mib(6144))));
 
     // After a restart or a migration, the agent cannot tell the size from a balloon on its way down.
     harness.learned = Learned::default();
     assert_eq!(unrecorded(&mut harness), None);
     wait(&mut harness, 30);
-    assert_eq!(
-        unrecorded(&mut harness),
-        Some(FileUpdate::Size(Method::Balloon, Mib(6144)))
-    );
+    assert_eq!(unrecorded(&mut harness), Some(FileUpdate::Size(Method::Balloon, Mib(6144))));
     harness.vm(101).memory.need = Reading::unknown("the guest boots");
     assert_eq!(unrecorded(&mut harness), None);
 }
@@ -280,19 +252,10 @@ fn a_balloon_that_still_moves_starts_no_back_off() {
     let mut harness = reclaimed(1000);
     for _ in 0..3 {
         let reached = Amount::Memory(Mib(3500));
-        ended(
-            &mut harness,
-            (4096, 3072),
-            Outcome::Partial(OutcomeCause::StillMoving { reached }),
-        );
+        ended(&mut harness, (4096, 3072), Outcome::Partial(OutcomeCause::StillMoving { reached }));
     }
     let id = harness.vm(101).id;
-    assert_eq!(
-        harness
-            .learned
-            .backs_off_until(id, Method::Balloon, false, NOW),
-        None
-    );
+    assert_eq!(harness.learned.backs_off_until(id, Method::Balloon, false, NOW), None);
 }
 
 #[test]
@@ -310,11 +273,7 @@ fn the_reclaim_of_a_balloon_step_is_no_shortage() {
             harness.tick();
             wait(&mut harness, 1);
         }
-        assert_eq!(
-            returned(&mut harness).is_some(),
-            is_under_pressure,
-            "{seconds_later}"
-        );
+        assert_eq!(returned(&mut harness).is_some(), is_under_pressure, "{seconds_later}");
     }
 }
 
@@ -327,9 +286,7 @@ fn deflations(harness: &mut Harness, seconds: &[(u64, u64)]) -> usize {
         harness.vm(101).memory.need = memory_need(*need);
         wait(harness, 0);
         let changes = harness.tick().changes;
-        changes
-            .iter()
-            .any(|it| *it.reason.cause() == Reason::Deflated)
+        changes.iter().any(|it| *it.reason.cause() == Reason::Deflated)
     });
     deflated.count()
 }
@@ -347,11 +304,7 @@ fn a_reboot_and_a_scale_up_by_the_agent_are_no_deflation() {
     let mut harness = reclaimed(3900);
     assert_eq!(deflations(&mut harness, &[(4096, 3900)]), 0);
     let reached = Amount::Memory(Mib(4500));
-    ended(
-        &mut harness,
-        (4096, 6144),
-        Outcome::Partial(OutcomeCause::StillMoving { reached }),
-    );
+    ended(&mut harness, (4096, 6144), Outcome::Partial(OutcomeCause::StillMoving { reached }));
     assert_eq!(deflations(&mut harness, &[(5000, 4200); 1]), 0);
     assert_eq!(deflations(&mut harness, &[(6144, 4200); 9]), 0);
     assert_eq!(deflations(&mut harness, &[(6400, 6300)]), 1);
@@ -369,10 +322,7 @@ fn a_rise_that_another_program_may_have_started_is_no_deflation_of_a_guest_full_
     };
     assert!(counts_as_deflated(20, false));
     assert!(!counts_as_deflated(1, false), "the agent has just started");
-    assert!(
-        !counts_as_deflated(20, true),
-        "shares: 0 has just been repaired"
-    );
+    assert!(!counts_as_deflated(20, true), "shares: 0 has just been repaired");
 }
 
 /// Whether the agent writes the size of a reduced container to its file, when the container has the last of these `needs`. It has

@@ -29,11 +29,7 @@ fn a_guest_that_reports_killed_programs_grows_only_if_it_has_written_to_its_memo
         ] {
             vm.memory.touched = Reading::known(Mib(touched), NOW, Source::Cgroup);
             vm.memory.peak = peak;
-            assert_eq!(
-                grows(&vm, policy),
-                expected,
-                "{policy}: {touched} MiB, {peak:?}"
-            );
+            assert_eq!(grows(&vm, policy), expected, "{policy}: {touched} MiB, {peak:?}");
         }
     }
 }
@@ -61,11 +57,7 @@ fn a_need_that_the_node_cannot_confirm_prevents_a_shrink() {
         memory.need = memory_need(reported_need);
         assert_eq!(harness.outlook(Resource::Memory).shrink.is_some(), shrinks);
         let mut changes = (0..4 * 3600 / TICK.as_secs()).flat_map(|_| harness.step().changes);
-        assert_eq!(
-            changes.any(|c| c.method == Method::Balloon),
-            shrinks,
-            "{reported_need}"
-        );
+        assert_eq!(changes.any(|c| c.method == Method::Balloon), shrinks, "{reported_need}");
     }
 }
 
@@ -78,10 +70,6 @@ fn a_guest_is_believed_while_it_has_less_than_its_configured_memory() {
         [(false, 16, true), (true, 16, true), (true, 4, false)]
     {
         (vm.resumed, vm.configured_options.memory) = (resumed, Mib::gib(configured_size));
-        assert_eq!(
-            grows(&vm, PolicyKind::Adaptive),
-            expected,
-            "{resumed}, {configured_size} GiB"
-        );
+        assert_eq!(grows(&vm, PolicyKind::Adaptive), expected, "{resumed}, {configured_size} GiB");
     }
 }

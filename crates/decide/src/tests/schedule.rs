@@ -41,10 +41,7 @@ fn a_higher_minimum_is_reached_as_soon_as_its_window_opens_and_the_reason_names_
     pass(&mut harness, HOUR);
     let plan = harness.step();
     let to: Vec<Amount> = plan.changes.iter().map(|change| change.to).collect();
-    assert_eq!(
-        to,
-        [Amount::Memory(Mib::gib(8)), Amount::Cpu(Cores::whole(4))]
-    );
+    assert_eq!(to, [Amount::Memory(Mib::gib(8)), Amount::Cpu(Cores::whole(4))]);
     let text = plan.changes[1].reason.to_string();
     assert_eq!(
         text,
@@ -56,10 +53,7 @@ fn a_higher_minimum_is_reached_as_soon_as_its_window_opens_and_the_reason_names_
 
 #[test]
 fn a_minimum_waits_for_no_cooldown() {
-    let mut harness = harness(Overrides {
-        cpu_min: Some(Cores::whole(6)),
-        ..Overrides::default()
-    });
+    let mut harness = harness(Overrides { cpu_min: Some(Cores::whole(6)), ..Overrides::default() });
     harness.profile().cooldown.up = HOUR;
     pass(&mut harness, HOUR - TICK);
     harness.vm(101).cpu.usage = wants_four();
@@ -70,30 +64,19 @@ fn a_minimum_waits_for_no_cooldown() {
 
 #[test]
 fn when_the_window_closes_the_vm_comes_down_as_its_policy_and_gates_say() {
-    let mut harness = harness(Overrides {
-        cpu_min: Some(Cores::whole(4)),
-        ..Overrides::default()
-    });
+    let mut harness = harness(Overrides { cpu_min: Some(Cores::whole(4)), ..Overrides::default() });
     pass(&mut harness, HOUR);
     harness.step();
     for _ in 0..700 {
         let plan = harness.step();
         assert!(plan.changes.is_empty(), "{:?}", plan.changes);
     }
-    assert!(matches!(
-        harness.reason(101, Resource::Cpu),
-        Reason::AtMin { .. }
-    ));
+    assert!(matches!(harness.reason(101, Resource::Cpu), Reason::AtMin { .. }));
     pass(&mut harness, HOUR * 8);
     assert_eq!(harness.reason(101, Resource::Cpu), Reason::Fits);
     let mut last = None;
     for _ in 0..700 {
-        last = harness
-            .step()
-            .changes
-            .first()
-            .map(|change| change.to)
-            .or(last);
+        last = harness.step().changes.first().map(|change| change.to).or(last);
     }
     assert_eq!(last, Some(Amount::Cpu(Cores::whole(2))));
 }
@@ -118,16 +101,10 @@ fn a_lower_maximum_takes_memory_in_bounded_steps_and_never_below_the_need() {
 
 #[test]
 fn a_backup_window_can_leave_everything_to_the_admin() {
-    let mut harness = harness(Overrides {
-        mode: Some(Mode::Observe),
-        ..Overrides::default()
-    });
+    let mut harness = harness(Overrides { mode: Some(Mode::Observe), ..Overrides::default() });
     harness.vm(101).cpu.usage = cpu_usage(2.0);
     pass(&mut harness, HOUR);
-    assert!(matches!(
-        harness.reason(101, Resource::Cpu),
-        Reason::NotAutomatic { .. }
-    ));
+    assert!(matches!(harness.reason(101, Resource::Cpu), Reason::NotAutomatic { .. }));
     pass(&mut harness, HOUR * 8);
     assert_eq!(harness.tick().changes.len(), 1);
 }
@@ -151,10 +128,8 @@ fn the_learned_state_outlives_a_window_with_another_policy_or_other_limits() {
         ..Overrides::default()
     };
     assert_eq!(learned(Some(other_limits)), learned(None));
-    let mut harness = harness(Overrides {
-        policy: Some(PolicyKind::Threshold),
-        ..Overrides::default()
-    });
+    let mut harness =
+        harness(Overrides { policy: Some(PolicyKind::Threshold), ..Overrides::default() });
     for _ in 0..30 {
         harness.step();
     }
@@ -170,10 +145,8 @@ fn the_learned_state_outlives_a_window_with_another_policy_or_other_limits() {
 #[test]
 fn the_outlook_announces_no_size_below_the_minimum_of_an_open_window() {
     for (vcpus, expected) in [(4, None), (8, Some(Amount::vcpus(4)))] {
-        let mut harness = harness(Overrides {
-            cpu_min: Some(Cores::whole(4)),
-            ..Overrides::default()
-        });
+        let mut harness =
+            harness(Overrides { cpu_min: Some(Cores::whole(4)), ..Overrides::default() });
         harness.vm(101).cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
         pass(&mut harness, HOUR);
         let outlook = harness.tick().verdicts.remove(0).outlook.unwrap();
@@ -183,27 +156,19 @@ fn the_outlook_announces_no_size_below_the_minimum_of_an_open_window() {
 
 #[test]
 fn a_minimum_above_the_ceiling_of_the_balloon_plugs_dimms() {
-    let mut harness = harness(Overrides {
-        memory_min: Some(Mib::gib(8)),
-        ..Overrides::default()
-    });
+    let mut harness = harness(Overrides { memory_min: Some(Mib::gib(8)), ..Overrides::default() });
     *harness.vm(101) = super::methods::hungry(2000);
     assert_eq!(harness.step().changes, []);
     pass(&mut harness, HOUR);
     let change = harness.tick().changes.remove(0);
-    assert_eq!(
-        (change.method, change.to),
-        (Method::Dimm, Amount::Memory(Mib::gib(8)))
-    );
+    assert_eq!((change.method, change.to), (Method::Dimm, Amount::Memory(Mib::gib(8))));
 }
 
 #[test]
 fn the_minimum_of_a_window_waits_for_a_cut_by_hand_but_not_for_an_increase() {
     for (from, target) in [(4, None), (1, Some(Amount::vcpus(6)))] {
-        let mut harness = harness(Overrides {
-            cpu_min: Some(Cores::whole(6)),
-            ..Overrides::default()
-        });
+        let mut harness =
+            harness(Overrides { cpu_min: Some(Cores::whole(6)), ..Overrides::default() });
         harness.profile().hand_hold = HOUR * 2;
         harness.by_hand(SizeOption::Vcpus, Some(from), Some(2));
         harness.step();
@@ -216,10 +181,8 @@ fn the_minimum_of_a_window_waits_for_a_cut_by_hand_but_not_for_an_increase() {
 fn the_outlook_uses_the_minimum_at_the_time_of_the_shrink() {
     // The shrink is due 30 minutes after the first tick.
     for (minutes, min, expected) in [(0, 4, Some(2)), (50, 4, Some(4)), (50, 8, None)] {
-        let mut harness = harness(Overrides {
-            cpu_min: Some(Cores::whole(min)),
-            ..Overrides::default()
-        });
+        let mut harness =
+            harness(Overrides { cpu_min: Some(Cores::whole(min)), ..Overrides::default() });
         harness.vm(101).cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
         pass(&mut harness, HOUR / 60 * minutes);
         let shrink = harness.outlook(Resource::Cpu).shrink;

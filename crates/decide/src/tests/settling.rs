@@ -17,9 +17,7 @@ fn new_size(harness: &mut Harness, resource: Resource) -> Option<f64> {
     // The readings of the fixtures get the present time.
     harness.snapshot = later(harness.snapshot.clone(), Duration::ZERO);
     let mut sizes = harness.step().changes.into_iter().map(|change| change.to);
-    sizes
-        .find(|to| to.resource() == resource)
-        .map(Amount::value)
+    sizes.find(|to| to.resource() == resource).map(Amount::value)
 }
 
 /// The sizes that the VM gets while it needs `cores` for `minutes`.
@@ -31,17 +29,14 @@ fn cpu_sizes(harness: &mut Harness, cores: f64, minutes: u64) -> Vec<f64> {
         cpu.usage = cpu_usage(cores.min(has.as_f64()));
         new_size(harness, Resource::Cpu)
     };
-    (0..minutes * 60 / TICK.as_secs())
-        .filter_map(tick)
-        .collect()
+    (0..minutes * 60 / TICK.as_secs()).filter_map(tick).collect()
 }
 
 #[test]
 fn a_cpu_limit_returns_to_its_minimum() {
-    for (policy, expected) in [
-        (PolicyKind::Adaptive, &[1.0][..]),
-        (PolicyKind::Threshold, &[3.0, 1.0]),
-    ] {
+    for (policy, expected) in
+        [(PolicyKind::Adaptive, &[1.0][..]), (PolicyKind::Threshold, &[3.0, 1.0])]
+    {
         let mut harness = harness(policy, |own| own.cpu.method = CpuMethod::Cpulimit);
         let vm = harness.vm(101);
         vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
@@ -104,9 +99,8 @@ fn a_scale_up_that_the_need_did_not_cause_is_no_reversal() {
 
 #[test]
 fn a_vm_keeps_its_size_for_five_minutes_after_a_live_migration() {
-    let mut harness = harness(PolicyKind::Adaptive, |own| {
-        own.watch_first = Duration::from_secs(3600)
-    });
+    let mut harness =
+        harness(PolicyKind::Adaptive, |own| own.watch_first = Duration::from_secs(3600));
     // After a start, the VM would get this size back.
     harness.vm(101).configured_options.vcpus = Some(8);
     assert_eq!(cpu_sizes(&mut harness, 0.1, 59), [0.0; 0]);
@@ -177,9 +171,7 @@ fn the_reserve_of_a_small_guest_grows_in_whole_steps() {
 #[test]
 fn a_program_that_wants_about_the_reserve_does_not_make_a_noisy_guest_flap() {
     for wants in [1024, 1536] {
-        let mut harness = harness(PolicyKind::Command, |own| {
-            own.memory.min = Some(Mib::gib(1))
-        });
+        let mut harness = harness(PolicyKind::Command, |own| own.memory.min = Some(Mib::gib(1)));
         let tick = |tick: u64| {
             let (amount, asked) = (Amount::Memory(Mib(wants)), harness.snapshot.at);
             let vm = harness.vm(101);
@@ -188,14 +180,8 @@ fn a_program_that_wants_about_the_reserve_does_not_make_a_noisy_guest_flap() {
             new_size(&mut harness, Resource::Memory)
         };
         let sizes: Vec<f64> = (0..2000).filter_map(tick).collect();
-        assert!(
-            sizes.last().is_some_and(|last| *last <= 2304.0),
-            "{sizes:?}"
-        );
-        assert!(
-            sizes.is_sorted_by(|before, after| before > after),
-            "{sizes:?}"
-        );
+        assert!(sizes.last().is_some_and(|last| *last <= 2304.0), "{sizes:?}");
+        assert!(sizes.is_sorted_by(|before, after| before > after), "{sizes:?}");
     }
 }
 
@@ -233,9 +219,7 @@ fn answer_questions(harness: &mut Harness, want: impl Fn(Amount) -> Amount) {
 #[test]
 fn a_program_gets_the_cpu_limit_that_it_asks_for() {
     for milli in [2500, 2900, 3200, 4000] {
-        let mut harness = harness(PolicyKind::Command, |own| {
-            own.cpu.method = CpuMethod::Cpulimit
-        });
+        let mut harness = harness(PolicyKind::Command, |own| own.cpu.method = CpuMethod::Cpulimit);
         let vm = harness.vm(101);
         vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
         vm.cpu.limit = Reading::known(Some(Cores::whole(3)), NOW, Source::Cgroup);
@@ -264,9 +248,7 @@ fn a_program_that_keeps_the_size_does_not_undo_a_move_of_the_balloon() {
 
 #[test]
 fn a_shortage_at_the_maximum_is_reported_before_and_after_a_program_answers() {
-    let mut harness = harness(PolicyKind::Command, |own| {
-        own.cpu.max = Some(Cores::whole(2))
-    });
+    let mut harness = harness(PolicyKind::Command, |own| own.cpu.max = Some(Cores::whole(2)));
     harness.vm(101).cpu.usage = cpu_usage(2.0);
     for _ in 0..2 {
         let reason = harness.reason(101, Resource::Cpu);

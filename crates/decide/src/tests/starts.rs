@@ -22,52 +22,34 @@ fn just_started() -> Harness {
 fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     let mut harness = just_started();
     for resource in [Resource::Cpu, Resource::Memory] {
-        harness
-            .learned
-            .start_cool_down(101.try_into().unwrap(), resource, NOW - HOUR);
+        harness.learned.start_cool_down(101.try_into().unwrap(), resource, NOW - HOUR);
     }
     let text = harness.reason(101, Resource::Cpu).to_string();
     assert!(
         text.starts_with("the VM was just started, so it grows towards its configured size"),
         "{text}"
     );
-    let given: Vec<Amount> = harness
-        .step()
-        .changes
-        .iter()
-        .map(|change| change.to)
-        .collect();
+    let given: Vec<Amount> = harness.step().changes.iter().map(|change| change.to).collect();
     assert!(given.contains(&Amount::vcpus(8)), "{given:?}");
     assert!(given.contains(&Amount::Memory(Mib::gib(16))), "{given:?}");
     // After this change, the need decides about the size.
     assert!(harness.step().changes.is_empty());
-    assert!(!matches!(
-        harness.reason(101, Resource::Cpu),
-        Reason::JustStarted
-    ));
+    assert!(!matches!(harness.reason(101, Resource::Cpu), Reason::JustStarted));
 }
 
 #[test]
 fn a_vm_from_another_node_gets_its_own_size_only_if_it_boots_with_a_size_of_the_agent() {
-    for (resumed, set_by_agent, vcpus) in [
-        (false, vec![Method::Vcpus], 8),
-        (true, vec![Method::Vcpus], 2),
-        (false, vec![], 2),
-    ] {
+    for (resumed, set_by_agent, vcpus) in
+        [(false, vec![Method::Vcpus], 8), (true, vec![Method::Vcpus], 2), (false, vec![], 2)]
+    {
         let mut harness = just_started();
         harness.vm(101).resumed = resumed;
         harness.vm(101).set_by_agent = set_by_agent;
-        harness
-            .learned
-            .take_over(101.try_into().unwrap(), None, NOW, NOW);
+        harness.learned.take_over(101.try_into().unwrap(), None, NOW, NOW);
         for _ in 0..3 {
             harness.step();
         }
-        assert_eq!(
-            harness.vm(101).cpu.vcpus.get(),
-            Some(vcpus),
-            "resumed: {resumed}"
-        );
+        assert_eq!(harness.vm(101).cpu.vcpus.get(), Some(vcpus), "resumed: {resumed}");
     }
 }
 
@@ -89,11 +71,7 @@ pub(super) fn container(at: Option<Moment>) -> VmView {
 }
 
 fn squeezed(at: Option<Moment>) -> Option<ContainerView> {
-    Some(ContainerView {
-        squeezed: at,
-        growth_capacity: Mib(64),
-        ..ContainerView::default()
-    })
+    Some(ContainerView { squeezed: at, growth_capacity: Mib(64), ..ContainerView::default() })
 }
 
 #[test]
@@ -103,14 +81,9 @@ fn a_container_that_is_started_with_reduced_memory_gets_its_own_back_first() {
     small.uptime = Reading::known(Duration::from_secs(30), NOW, Source::Cgroup);
     let mut harness = Harness::with_vms([small]);
     let id = 101.try_into().unwrap();
-    harness
-        .learned
-        .start_cool_down(id, Resource::Memory, NOW - HOUR);
+    harness.learned.start_cool_down(id, Resource::Memory, NOW - HOUR);
     let given = harness.tick().changes;
-    assert_eq!(
-        given.first().map(|change| change.to),
-        Some(Amount::Memory(Mib::gib(16)))
-    );
+    assert_eq!(given.first().map(|change| change.to), Some(Amount::Memory(Mib::gib(16))));
 }
 
 #[test]
@@ -144,13 +117,8 @@ fn the_own_size_returns_only_in_the_first_five_minutes_and_within_the_maximum() 
         harness.profile().cpu.max = Some(Cores::whole(6));
         harness.vm(101).uptime = Reading::known(Duration::from_secs(uptime), NOW, Source::Proc);
         let id = harness.vm(101).id;
-        harness
-            .learned
-            .start_cool_down(id, Resource::Cpu, NOW - HOUR);
-        assert_eq!(
-            harness.tick().verdicts[0].wanted,
-            Some(Amount::vcpus(wanted))
-        );
+        harness.learned.start_cool_down(id, Resource::Cpu, NOW - HOUR);
+        assert_eq!(harness.tick().verdicts[0].wanted, Some(Amount::vcpus(wanted)));
     }
 }
 
@@ -162,12 +130,7 @@ fn a_scale_up_that_was_cut_short_after_a_start_continues_within_the_present_maxi
         harness.profile().cpu.max = Some(Cores::whole(max));
         harness.vm(101).set_by_agent = vec![Method::Vcpus];
         let id = harness.vm(101).id;
-        harness
-            .learned
-            .start_cool_down(id, Resource::Cpu, NOW - TICK * 2);
-        assert_eq!(
-            harness.tick().verdicts[0].target,
-            Some(Amount::vcpus(wanted))
-        );
+        harness.learned.start_cool_down(id, Resource::Cpu, NOW - TICK * 2);
+        assert_eq!(harness.tick().verdicts[0].target, Some(Amount::vcpus(wanted)));
     }
 }

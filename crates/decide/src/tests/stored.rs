@@ -10,9 +10,9 @@ use vm_autoscale_model::PolicyKind;
 fn leaves(value: &Value, at: &str) -> Vec<String> {
     let below = |(key, value): (String, &Value)| leaves(value, &format!("{at}/{key}"));
     match value {
-        Value::Object(map) => (map.iter().map(|(key, value)| (key.clone(), value)))
-            .flat_map(below)
-            .collect(),
+        Value::Object(map) => {
+            (map.iter().map(|(key, value)| (key.clone(), value))).flat_map(below).collect()
+        }
         // The items of a list have the same type, so the first two stand for all.
         Value::Array(items) => (items.iter().enumerate().take(2))
             .map(|(index, value)| (index.to_string(), value))

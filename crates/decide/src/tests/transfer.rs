@@ -7,11 +7,7 @@ use vm_autoscale_model::{LearnedState, PolicyKind};
 
 /// A demand that goes up and down, differently for each `seed`.
 fn demand(seed: u32, tick: u32) -> (f64, u64) {
-    let cpu = if (tick + seed) % (20 + seed % 7) < 6 {
-        3.3
-    } else {
-        0.7
-    };
+    let cpu = if (tick + seed) % (20 + seed % 7) < 6 { 3.3 } else { 0.7 };
     let memory = 2000 + u64::from((tick / 40 + seed) % 5) * 900;
     (cpu, memory)
 }
@@ -40,10 +36,7 @@ pub(super) fn live(
         harness.snapshot = later(harness.snapshot.clone(), Duration::ZERO);
         harness.step();
         let vm = harness.vm(101);
-        sizes.push((
-            vm.cpu.vcpus.get().unwrap(),
-            vm.memory.balloon.actual.get().unwrap().0,
-        ));
+        sizes.push((vm.cpu.vcpus.get().unwrap(), vm.memory.balloon.actual.get().unwrap().0));
     }
     sizes
 }
@@ -68,10 +61,7 @@ fn the_next_owner_decides_as_the_last_one_would_have() {
             // start equally.
             stays.learned.take_over(
                 101.try_into().unwrap(),
-                stays
-                    .learned
-                    .vm_state(101.try_into().unwrap())
-                    .and_then(VmLearned::packed),
+                stays.learned.vm_state(101.try_into().unwrap()).and_then(VmLearned::packed),
                 stays.snapshot.at,
                 stays.snapshot.at,
             );
@@ -79,11 +69,7 @@ fn the_next_owner_decides_as_the_last_one_would_have() {
             goes.snapshot = stays.snapshot.clone();
             goes.learned = moved(&stays);
             let there = live(&mut goes, seed, 1500..2500);
-            assert_eq!(
-                there,
-                live(&mut stays, seed, 1500..2500),
-                "{policy:?} {seed}"
-            );
+            assert_eq!(there, live(&mut stays, seed, 1500..2500), "{policy:?} {seed}");
         }
     }
 }
@@ -105,10 +91,7 @@ fn the_policy_state_of_another_version_is_dropped_and_the_other_learned_state_is
     let unpacked = VmLearned::unpacked(LearnedState::from(packed)).unwrap();
     let unpacked = serde_json::Value::from(unpacked.packed().unwrap());
     assert!(unpacked["cpu"]["policy"].is_null() && unpacked["memory"]["policy"].is_object());
-    assert_eq!(
-        VmLearned::unpacked(LearnedState::from(serde_json::json!("nonsense"))),
-        None
-    );
+    assert_eq!(VmLearned::unpacked(LearnedState::from(serde_json::json!("nonsense"))), None);
 }
 
 #[test]
@@ -130,21 +113,11 @@ fn the_learned_state_of_a_large_vm_whose_need_falls_all_day_can_be_transferred()
         harness.snapshot = later(harness.snapshot.clone(), TICK * 11);
         harness.step();
     }
-    let packed = harness
-        .learned
-        .vm_state(101.try_into().unwrap())
-        .unwrap()
-        .packed();
+    let packed = harness.learned.vm_state(101.try_into().unwrap()).unwrap().packed();
     let packed = serde_json::Value::from(packed.unwrap());
     let bytes = packed.to_string().len();
-    assert!(
-        packed["memory"]["policy"].is_object(),
-        "left behind in {bytes} bytes"
-    );
-    assert!(
-        packed["cpu"]["policy"].is_object(),
-        "left behind in {bytes} bytes"
-    );
+    assert!(packed["memory"]["policy"].is_object(), "left behind in {bytes} bytes");
+    assert!(packed["cpu"]["policy"].is_object(), "left behind in {bytes} bytes");
 }
 
 proptest! {

@@ -4,23 +4,15 @@ use super::capacity::holding;
 use super::*;
 use vm_autoscale_model::OutcomeCause;
 
-const MEMORY_FIRST: [(u32, Method); 3] = [
-    (102, Method::Balloon),
-    (101, Method::Vcpus),
-    (102, Method::Vcpus),
-];
-const MEMORY_LAST: [(u32, Method); 3] = [
-    (101, Method::Vcpus),
-    (102, Method::Vcpus),
-    (102, Method::Balloon),
-];
+const MEMORY_FIRST: [(u32, Method); 3] =
+    [(102, Method::Balloon), (101, Method::Vcpus), (102, Method::Vcpus)];
+const MEMORY_LAST: [(u32, Method); 3] =
+    [(101, Method::Vcpus), (102, Method::Vcpus), (102, Method::Balloon)];
 
 /// Two VMs that lack CPU. VM 102 also has little free memory.
 fn three_scale_ups() -> Harness {
-    let mut harness = Harness::with_vms([
-        holding(101, Mib::gib(4), 2000),
-        holding(102, Mib::gib(4), 3700),
-    ]);
+    let mut harness =
+        Harness::with_vms([holding(101, Mib::gib(4), 2000), holding(102, Mib::gib(4), 3700)]);
     for id in [101, 102] {
         harness.vm(id).cpu.usage = wants_four();
     }
@@ -29,9 +21,7 @@ fn three_scale_ups() -> Harness {
 
 fn order(harness: &mut Harness) -> Vec<(u32, Method)> {
     let changes = harness.tick().changes.into_iter();
-    changes
-        .map(|change| (change.vm.get(), change.method))
-        .collect()
+    changes.map(|change| (change.vm.get(), change.method)).collect()
 }
 
 /// Skips the first change of the next plan, and lets a second pass.
@@ -58,9 +48,7 @@ fn guests_with_little_free_memory_are_urgent_and_take_turns() {
     let tight = |id| holding(id, Mib::gib(4), 3700);
     let mut harness = Harness::with_vms([tight(101), tight(102)]);
     let (first, earlier) = (harness.vm(101).id, NOW - Duration::from_secs(60));
-    harness
-        .learned
-        .start_cool_down(first, Resource::Memory, earlier);
+    harness.learned.start_cool_down(first, Resource::Memory, earlier);
     let plan = harness.tick();
     let order: Vec<u32> = plan.changes.iter().map(|change| change.vm.get()).collect();
     assert_eq!((order, plan.urgent.len()), (vec![102, 101], 2));

@@ -27,10 +27,7 @@ fn fixed_memory() -> Node {
 
 /// The node has this `capacity` for the VM.
 fn growing_memory(capacity: u64) -> Node {
-    Node {
-        capacity,
-        ..with_ceiling(16)
-    }
+    Node { capacity, ..with_ceiling(16) }
 }
 
 fn vcpus(node: &mut Node) -> u32 {
@@ -141,11 +138,7 @@ fn a_new_load_waits_a_few_seconds_for_a_reading_of_its_memory() {
 #[test]
 fn the_end_of_a_compiler_does_not_end_the_build() {
     let in_turns = |tick, vcpus| {
-        if tick % 6 >= 4 {
-            GIB + 200
-        } else {
-            build(tick, vcpus)
-        }
+        if tick % 6 >= 4 { GIB + 200 } else { build(tick, vcpus) }
     };
     assert!(saturate(&mut fixed_memory(), in_turns) <= 3);
 }

@@ -11,10 +11,7 @@ fn millis(count: u64) -> Duration {
 
 /// The need of a guest of 4 GiB.
 fn need(mib: u64) -> MemoryNeed {
-    MemoryNeed {
-        available: Some(Mib(4096 - mib)),
-        ..memory_need(mib).value().unwrap().clone()
-    }
+    MemoryNeed { available: Some(Mib(4096 - mib)), ..memory_need(mib).value().unwrap().clone() }
 }
 
 /// VMs at rest, with the schedule of their visits.
@@ -36,11 +33,7 @@ impl Watch {
         let plan = harness.tick();
         let mut visits = Visits::default();
         visits.follow(&harness.snapshot, &plan, Duration::ZERO);
-        let mut watch = Self {
-            visits,
-            needs: needs.to_vec(),
-            now: Duration::ZERO,
-        };
+        let mut watch = Self { visits, needs: needs.to_vec(), now: Duration::ZERO };
         watch.play(60, Duration::ZERO, |_| Duration::ZERO);
         watch
     }
@@ -119,11 +112,7 @@ fn a_guest_is_quiet_until_it_has_run_or_is_stirred_and_for_a_minute_at_most() {
             }
             visits.is_quiet(vm, at(*second))
         };
-        assert_eq!(
-            (1..).take_while(is_quiet).count(),
-            quiet,
-            "{busy} ms, {stirred}"
-        );
+        assert_eq!((1..).take_while(is_quiet).count(), quiet, "{busy} ms, {stirred}");
     }
 }
 
@@ -171,10 +160,7 @@ fn size_after(needs: impl IntoIterator<Item = u64>) -> u64 {
 #[test]
 fn a_close_reading_makes_no_fast_rise_of_one_step() {
     let grown = size_after(steady(3500, 30));
-    assert!(
-        (4097..=3500 + 2 * 512 + 300 + 64).contains(&grown),
-        "{grown}"
-    );
+    assert!((4097..=3500 + 2 * 512 + 300 + 64).contains(&grown), "{grown}");
 }
 
 #[test]

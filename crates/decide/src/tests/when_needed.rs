@@ -49,8 +49,7 @@ impl Node {
 
     pub(super) fn sizes(&self) -> Vec<u64> {
         let vms = self.harness.snapshot.vms.values();
-        vms.map(|vm| vm.memory.balloon.actual.get().unwrap().0)
-            .collect()
+        vms.map(|vm| vm.memory.balloon.actual.get().unwrap().0).collect()
     }
 
     pub(super) fn step(&mut self) -> Plan {
@@ -74,9 +73,7 @@ impl Node {
     }
 
     pub(super) fn run(&mut self, minutes: u64) -> Vec<Change> {
-        (0..minutes * 12)
-            .flat_map(|_| self.step().changes)
-            .collect()
+        (0..minutes * 12).flat_map(|_| self.step().changes).collect()
     }
 }
 
@@ -85,10 +82,7 @@ fn on_a_node_with_capacity_a_guest_keeps_its_size_and_says_why() {
     let mut node = Node::with(&[8]);
     assert_eq!(node.run(300), []);
     let reason = node.harness.reason(101, Resource::Memory);
-    assert_eq!(
-        reason.to_string(),
-        "keeps its 8 GiB: the node has 50 GiB free"
-    );
+    assert_eq!(reason.to_string(), "keeps its 8 GiB: the node has 50 GiB free");
     for resource in Resource::ALL {
         assert_eq!(node.harness.outlook(resource).shrink, None);
     }
@@ -105,16 +99,9 @@ fn auto_shrinks_always_for_a_bill_a_budget_a_range_or_another_policy() {
         |harness| harness.profile().budget.memory.per_day = Some(Hours(1000)),
         |harness| harness.profile().policy = PolicyKind::Threshold,
         |harness| {
-            let prices = Prices {
-                gib_hour: Price(1),
-                ..Prices::default()
-            };
+            let prices = Prices { gib_hour: Price(1), ..Prices::default() };
             let by_day = [("2026-01-01".parse().unwrap(), prices)].into();
-            harness
-                .settings
-                .ledger
-                .prices
-                .insert("default".into(), by_day);
+            harness.settings.ledger.prices.insert("default".into(), by_day);
         },
     ];
     for (index, cause) in causes.iter().enumerate() {
@@ -156,10 +143,7 @@ fn a_guest_grows_above_its_configured_size_and_comes_back_to_it() {
     assert_eq!(node.run(1).len(), 2);
     (node.needs[0], node.harness.vm(101).cpu.usage) = (1024, cpu_usage(0.1));
     node.run(400);
-    assert_eq!(
-        (node.sizes()[0], node.harness.vm(101).cpu.vcpus.get()),
-        (8192, Some(2))
-    );
+    assert_eq!((node.sizes()[0], node.harness.vm(101).cpu.vcpus.get()), (8192, Some(2)));
 }
 
 #[test]
@@ -169,16 +153,9 @@ fn vms_give_just_enough_in_proportion_and_get_it_back() {
     assert_eq!(node.run(10), []);
     node.capacity = 15 * 1024 + BUFFER;
     let changes = node.run(60);
-    assert!(
-        changes
-            .iter()
-            .all(|c| c.method == Method::Balloon && !c.grows())
-    );
+    assert!(changes.iter().all(|c| c.method == Method::Balloon && !c.grows()));
     let sizes = node.sizes();
-    assert!(
-        sizes[0].abs_diff(5120) <= 700 && sizes[1].abs_diff(10_240) <= 700,
-        "{sizes:?}"
-    );
+    assert!(sizes[0].abs_diff(5120) <= 700 && sizes[1].abs_diff(10_240) <= 700, "{sizes:?}");
     assert_eq!(node.run(300), []);
     node.capacity = 24 * 1024 + BUFFER + 10;
     node.run(10);
@@ -188,20 +165,14 @@ fn vms_give_just_enough_in_proportion_and_get_it_back() {
 #[test]
 fn a_higher_priority_gives_last_and_gets_back_first() {
     let mut node = Node::with(&[8, 8]);
-    let first = VmSettings {
-        priority: 200,
-        ..VmSettings::default()
-    };
+    let first = VmSettings { priority: 200, ..VmSettings::default() };
     node.harness.settings.profiles.insert("first".into(), first);
     node.harness.vm(101).tags = vec!["autoscale-first".into()];
     for capacity in (8..19).rev() {
         node.capacity = capacity * 1024;
         node.run(2);
         let sizes = node.sizes();
-        assert!(
-            sizes[0] == 8192 || sizes[1] < 2048 + BUFFER / 4,
-            "{sizes:?}"
-        );
+        assert!(sizes[0] == 8192 || sizes[1] < 2048 + BUFFER / 4, "{sizes:?}");
     }
     assert!(node.sizes()[0] < 8192);
     node.capacity = 11 * 1024 + BUFFER + 10;
@@ -257,10 +228,7 @@ fn up_to_its_configured_size_only_the_reserve_limits_a_guest() {
         (needy.configured_options.memory, needy.memory.need) = (Mib::gib(5), memory_need(4090));
         needy.fails_over = true;
         let mut harness = Harness::with_vms([needy]);
-        let others = Unselected {
-            cores: Cores::ZERO,
-            untouched: Mib::gib(80),
-        };
+        let others = Unselected { cores: Cores::ZERO, untouched: Mib::gib(80) };
         harness.snapshot.host.unselected = Reading::known(others, NOW, Source::ConfigFile);
         harness.snapshot.host.memory_available = Reading::known(Mib(available), NOW, Source::Proc);
         assert_eq!(harness.tick().changes[0].to.value(), to);
@@ -292,10 +260,7 @@ fn only_a_vm_that_deflates_goes_below_a_quarter_and_it_keeps_what_it_takes() {
     node.capacity = 10 * 1024;
     let changes = node.run(120);
     assert_eq!(changes[0].reason, Reason::Deflated);
-    assert!(
-        changes.iter().all(|change| change.to.value() >= 3912.0),
-        "{changes:?}"
-    );
+    assert!(changes.iter().all(|change| change.to.value() >= 3912.0), "{changes:?}");
 }
 
 #[test]

@@ -96,8 +96,7 @@ impl Ledger {
     /// Keeps the lines for which `keep` is true. The total and the notes then cover only these.
     pub fn retain(&mut self, keep: impl FnMut(&Line) -> bool) {
         self.lines.retain(keep);
-        self.opt_in_tags
-            .retain(|tag| self.lines.iter().any(|line| line.tags.contains(tag)));
+        self.opt_in_tags.retain(|tag| self.lines.iter().any(|line| line.tags.contains(tag)));
         self.sum_up();
     }
 
@@ -153,9 +152,7 @@ impl Ledger {
                 named.entry(name).or_default().push(line);
             }
         }
-        let named = named
-            .into_iter()
-            .map(|(name, lines)| (Some(name.clone()), lines));
+        let named = named.into_iter().map(|(name, lines)| (Some(name.clone()), lines));
         let all = named.chain((!unnamed.is_empty()).then_some((None, unnamed)));
         let customer = |(name, lines): (_, Vec<&Line>)| Customer {
             name,

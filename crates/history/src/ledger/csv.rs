@@ -17,21 +17,11 @@ impl Ledger {
             Some(CustomerKey::Tag) => format!("tag,vmids,from,to,{SUMS}"),
         };
         let rows: Vec<Vec<String>> = match by {
-            None => self
-                .lines
-                .iter()
-                .map(|line| self.line_cells(line))
-                .collect(),
-            Some(_) => self
-                .customers
-                .iter()
-                .map(|one| self.customer_cells(one))
-                .collect(),
+            None => self.lines.iter().map(|line| self.line_cells(line)).collect(),
+            Some(_) => self.customers.iter().map(|one| self.customer_cells(one)).collect(),
         };
         let omissions = self.omissions().join(" ");
-        let rows = rows
-            .into_iter()
-            .map(|cells| [cells, vec![omissions.clone()]].concat());
+        let rows = rows.into_iter().map(|cells| [cells, vec![omissions.clone()]].concat());
         csv_table(&(heading + ",incomplete"), rows)
     }
 
@@ -50,18 +40,10 @@ impl Ledger {
     }
 
     fn customer_cells(&self, customer: &Customer) -> Vec<String> {
-        let vmids: Vec<String> = customer
-            .guests
-            .iter()
-            .map(|guest| guest.vmid.to_string())
-            .collect();
+        let vmids: Vec<String> =
+            customer.guests.iter().map(|guest| guest.vmid.to_string()).collect();
         let name = customer.name.clone().unwrap_or_default();
-        let mut cells = vec![
-            name,
-            vmids.join(" "),
-            self.from.to_string(),
-            self.to.to_string(),
-        ];
+        let mut cells = vec![name, vmids.join(" "), self.from.to_string(), self.to.to_string()];
         cells.extend(self.sum_cells(&customer.total));
         cells
     }
@@ -69,10 +51,7 @@ impl Ledger {
     fn sum_cells(&self, total: &Total) -> impl Iterator<Item = String> {
         let cost = total.cost.map(|cost| cost.to_string()).unwrap_or_default();
         let currency = self.currency.clone().unwrap_or_default();
-        total
-            .in_hours()
-            .into_iter()
-            .chain([cost, currency, total.unmanaged_hours()])
+        total.in_hours().into_iter().chain([cost, currency, total.unmanaged_hours()])
     }
 }
 
@@ -101,10 +80,8 @@ fn hours(amount: i64, hour: i64) -> String {
 
 /// The `heading` and the `rows` as comma-separated values (RFC 4180).
 pub fn csv_table(heading: &str, rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let mut writer = WriterBuilder::new()
-        .terminator(Terminator::CRLF)
-        .flexible(true)
-        .from_writer(Vec::new());
+    let mut writer =
+        WriterBuilder::new().terminator(Terminator::CRLF).flexible(true).from_writer(Vec::new());
     for row in rows {
         // A write to memory cannot fail.
         let _ = writer.write_record(row.into_iter().map(without_formula));
@@ -115,11 +92,7 @@ pub fn csv_table(heading: &str, rows: impl IntoIterator<Item = Vec<String>>) -> 
 
 /// A spreadsheet must not run the name of a VM as a formula.
 fn without_formula(cell: String) -> String {
-    if cell.starts_with(['=', '+', '-', '@', '\t', '\r']) {
-        format!("'{cell}")
-    } else {
-        cell
-    }
+    if cell.starts_with(['=', '+', '-', '@', '\t', '\r']) { format!("'{cell}") } else { cell }
 }
 
 #[cfg(test)]

@@ -26,12 +26,8 @@ impl Reader {
     /// The name of the damaged file that this ledger has replaced. A ledger that was written before the damage is a
     /// restored backup.
     pub(super) fn damaged_predecessor(&self) -> Option<String> {
-        let time = |query| {
-            self.db
-                .query_row(query, [], |row| row.get(0))
-                .ok()
-                .map(Moment::from_millis)
-        };
+        let time =
+            |query| self.db.query_row(query, [], |row| row.get(0)).ok().map(Moment::from_millis);
         let created =
             time("SELECT t FROM origin").or_else(|| time("SELECT 1000 * min(since) FROM guest"));
         let renamed_at = |name: &str| {
@@ -55,18 +51,9 @@ impl Reader {
     pub fn back_up(&self, to: &Path) -> io::Result<()> {
         // SQLite gives some relative names, such as `:memory:`, another meaning.
         let to = std::path::absolute(to)?;
-        let name = to
-            .to_str()
-            .ok_or_else(|| io::Error::other("the path is not UTF-8"))?;
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o640)
-            .open(&to)?;
-        let copied = self
-            .db
-            .execute("VACUUM INTO ?1", [name])
-            .map_err(io::Error::other);
+        let name = to.to_str().ok_or_else(|| io::Error::other("the path is not UTF-8"))?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o640).open(&to)?;
+        let copied = self.db.execute("VACUUM INTO ?1", [name]).map_err(io::Error::other);
         copied.and_then(|_| file.sync_all()).inspect_err(|_| {
             // The first error is the one to report.
             let _ = fs::remove_file(&to);

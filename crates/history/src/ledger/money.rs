@@ -26,15 +26,9 @@ impl Serialize for Money {
 impl<'de> Deserialize<'de> for Money {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let parts = text
-            .split_once('.')
-            .filter(|(_, hundredths)| hundredths.len() == 2);
+        let parts = text.split_once('.').filter(|(_, hundredths)| hundredths.len() == 2);
         let (units, hundredths) =
             parts.ok_or_else(|| D::Error::custom("expected an amount with two decimals"))?;
-        [units, hundredths]
-            .concat()
-            .parse()
-            .map(Self)
-            .map_err(D::Error::custom)
+        [units, hundredths].concat().parse().map(Self).map_err(D::Error::custom)
     }
 }

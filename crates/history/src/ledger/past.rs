@@ -61,12 +61,7 @@ pub fn write_past_ledger(
     record(end, Vec::new());
     let mut segments = meter.take_changed_segments();
     segments.retain(|segment| segment.ms > 0);
-    let page = Page {
-        now: time.start,
-        zone: zone.clone(),
-        segments,
-        first: false,
-    };
+    let page = Page { now: time.start, zone: zone.clone(), segments, first: false };
     let written = Store::open_ledger(path).and_then(|mut store| store.charge(&page));
     written.map(drop).map_err(io::Error::other)
 }

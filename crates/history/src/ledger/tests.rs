@@ -44,10 +44,7 @@ impl World {
             store: Store::open_ledger(&path).unwrap(),
             reader: Reader::open(&path).unwrap(),
             meter: Meter::default(),
-            settings: Settings {
-                zone,
-                ..Settings::default()
-            },
+            settings: Settings { zone, ..Settings::default() },
             steady: 0,
             wall,
             written: i64::MIN,
@@ -78,10 +75,7 @@ impl World {
             labels: self.labels.clone(),
             allocations: self.has.map(Some),
         };
-        let now = ClockTimes {
-            steady: self.steady,
-            wall: self.wall,
-        };
+        let now = ClockTimes { steady: self.steady, wall: self.wall };
         let seen = runs.then_some(seen).into_iter().collect();
         self.meter.record(now, longest, &self.settings.zone, seen);
         if self.steady.saturating_sub(self.written) >= 60_000 {
@@ -108,9 +102,7 @@ impl World {
     fn ledger(&self, day: Date, vm: Option<VmId>) -> Ledger {
         let now = Moment::from_millis(self.wall);
         let (node, month) = ("pve1".parse().unwrap(), Period::month_of(day).unwrap());
-        self.reader
-            .ledger(node, &self.settings, month, vm, now)
-            .unwrap()
+        self.reader.ledger(node, &self.settings, month, vm, now).unwrap()
     }
 }
 
@@ -265,10 +257,7 @@ fn the_last_segment_of_a_replaced_vm_is_charged_once() {
     let pages = [
         page(vec![segment("a", 0, 60_000, true)]),
         page(vec![segment("b", 70_000, 0, true)]),
-        page(vec![
-            segment("a", 0, 70_000, false),
-            segment("b", 70_000, 0, true),
-        ]),
+        page(vec![segment("a", 0, 70_000, false), segment("b", 70_000, 0, true)]),
     ];
     for page in &pages {
         world.store.charge(page).unwrap();
@@ -285,22 +274,13 @@ fn the_last_segment_of_a_replaced_vm_is_charged_once() {
 fn a_container_without_a_uuid_does_not_continue_the_ledger_of_a_vm() {
     let mut world = World::new("UTC", date(2026, 12, 1).at(8, 0, 0, 0));
     let segment = |kind, steady| Segment {
-        guest: Guest {
-            vmid: vm(),
-            kind,
-            uuid: None,
-            uid: None,
-            name: "web".to_owned(),
-        },
+        guest: Guest { vmid: vm(), kind, uuid: None, uid: None, name: "web".to_owned() },
         plan: "default".to_owned(),
         labels: Labels::default(),
         t: world.wall + steady,
         steady,
         ms: 1000,
-        charges: [Charge {
-            ms: 1000,
-            sum: 1000,
-        }; 2],
+        charges: [Charge { ms: 1000, sum: 1000 }; 2],
         open: false,
     };
     let page = Page {
@@ -343,19 +323,12 @@ fn time_with_an_unknown_resource_is_not_seen() {
 
 #[test]
 fn a_running_vm_has_no_interruption_between_two_writes() {
-    for (check_interval, age, is_interruption) in [
-        (1, 360, false),
-        (1, 361, true),
-        (600, 1500, false),
-        (600, 1501, true),
-    ] {
+    for (check_interval, age, is_interruption) in
+        [(1, 360, false), (1, 361, true), (600, 1500, false), (600, 1501, true)]
+    {
         let between_writes = longest_between_writes(Duration::from_secs(check_interval));
         let now = Moment::from_millis(60_000 + age * 1000);
         let interruption = segment_without_memory().interruption(None, now, between_writes);
-        assert_eq!(
-            interruption.is_some(),
-            is_interruption,
-            "{check_interval} s, {age} s"
-        );
+        assert_eq!(interruption.is_some(), is_interruption, "{check_interval} s, {age} s");
     }
 }

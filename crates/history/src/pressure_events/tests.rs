@@ -12,12 +12,7 @@ fn at(second: u64) -> Moment {
 
 fn guest(uuid: &str) -> Guest {
     let vm = 101.try_into().unwrap();
-    Guest::new(
-        vm,
-        GuestKind::Qemu,
-        Some(uuid.to_owned()),
-        &VmName::new("db"),
-    )
+    Guest::new(vm, GuestKind::Qemu, Some(uuid.to_owned()), &VmName::new("db"))
 }
 
 /// An agent that reads one guest, and a reader of its database.
@@ -29,25 +24,17 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        Self {
-            directory: tempfile::tempdir().unwrap(),
-            episodes: Episodes::default(),
-            writes: 0,
-        }
+        Self { directory: tempfile::tempdir().unwrap(), episodes: Episodes::default(), writes: 0 }
     }
 
     fn read(&mut self, second: u64, size: f64, pressure_events: &[PressureKind]) {
         let (vm, now) = (guest("a").vmid, at(second));
-        self.episodes
-            .note((vm, MEMORY), || guest("a"), size, pressure_events, now);
+        self.episodes.note((vm, MEMORY), || guest("a"), size, pressure_events, now);
         let due = self.episodes.take_due(now);
         if !due.is_empty() {
             self.writes += 1;
             let path = self.directory.path().join(crate::FILE);
-            Store::open(&path, 0)
-                .unwrap()
-                .add_pressure_events(&due)
-                .unwrap();
+            Store::open(&path, 0).unwrap().add_pressure_events(&due).unwrap();
         }
         let lasting = self.episodes.lasting(vm, MEMORY);
         assert_eq!(self.lasts(second), !lasting.is_empty(), "at {second} s");
@@ -57,15 +44,11 @@ impl Harness {
         let reader = Reader::open(&self.directory.path().join(crate::FILE)).unwrap();
         let reader = reader.restricted_to(Some(guest(uuid)));
         let pressure_events = reader.pressure_events(guest(uuid).vmid, at(0), at(second));
-        pressure_events
-            .map(|[_, memory]| memory)
-            .unwrap_or_default()
+        pressure_events.map(|[_, memory]| memory).unwrap_or_default()
     }
 
     fn lasts(&self, second: u64) -> bool {
-        self.stored("a", second)
-            .iter()
-            .any(|pressure_event| pressure_event.lasts)
+        self.stored("a", second).iter().any(|pressure_event| pressure_event.lasts)
     }
 }
 
@@ -80,23 +63,15 @@ fn a_reader_sees_a_pressure_event_as_long_as_the_agent_does_and_its_size_afterwa
     harness.read(610, 3500.0, &[]);
     assert!(harness.lasts(610));
     harness.read(630, 3500.0, &[]);
-    let over = PressureEvent {
-        kind: PressureKind::Pressure,
-        last: at(595),
-        size: 4096.0,
-        lasts: false,
-    };
+    let over =
+        PressureEvent { kind: PressureKind::Pressure, last: at(595), size: 4096.0, lasts: false };
     assert_eq!(harness.stored("a", 630), [over]);
     assert_eq!(harness.stored("later guest", 630), []);
 }
 
 #[test]
 fn a_kill_lasts_for_minutes_or_until_the_guest_grows() {
-    for (second, size, lasts) in [
-        (200, 1024.0, true),
-        (5, 1536.0, false),
-        (300, 1024.0, false),
-    ] {
+    for (second, size, lasts) in [(200, 1024.0, true), (5, 1536.0, false), (300, 1024.0, false)] {
         let mut harness = Harness::new();
         harness.read(0, 1024.0, &[PressureKind::OomKill]);
         harness.read(second, size, &[]);
@@ -145,10 +120,7 @@ fn the_samples_of_each_release_stay_whole_when_pressure_events_are_added() {
         let first = "SELECT min(vmid), max(t) FROM guest JOIN minute ON minute.guest = guest.id";
         let first = reader().db.query_row(first, [], |row| row.try_into());
         let (vm, t): (u32, i64) = first.unwrap();
-        let (vm, now) = (
-            VmId::try_from(vm).unwrap(),
-            Moment::from_millis(t * 1000 + 60_000),
-        );
+        let (vm, now) = (VmId::try_from(vm).unwrap(), Moment::from_millis(t * 1000 + 60_000));
         let read = || {
             let (reader, from) = (reader(), Moment::default());
             let [_, pressure_events] = reader.pressure_events(vm, from, now).unwrap();
@@ -158,13 +130,7 @@ fn the_samples_of_each_release_stay_whole_when_pressure_events_are_added() {
         assert!(!needs[0].is_empty() && pressure_events == 0, "{release}");
 
         let (mut episodes, (_, guest)) = (Episodes::default(), reader().guest(vm).unwrap());
-        episodes.note(
-            (vm, MEMORY),
-            || guest.clone(),
-            1.0,
-            &[PressureKind::Full],
-            now,
-        );
+        episodes.note((vm, MEMORY), || guest.clone(), 1.0, &[PressureKind::Full], now);
         let mut store = Store::open(&path, t).unwrap();
         store.add_pressure_events(&episodes.take_due(now)).unwrap();
         assert_eq!(read(), (needs, 2), "{release}");
@@ -196,15 +162,8 @@ fn pressure_of_an_earlier_release_counts_only_on_a_day_with_little_available_mem
         crate::write_past(&path, Mib(64), at(0), minutes).unwrap();
         harness.read(60, 8192.0, &[PressureKind::Pressure]);
         let store = Store::open(&path, 0).unwrap();
-        store
-            .db
-            .execute("UPDATE sign SET kind = ?1", [name])
-            .unwrap();
+        store.db.execute("UPDATE sign SET kind = ?1", [name]).unwrap();
         store.db.pragma_update(None, "user_version", 1).unwrap();
-        assert_eq!(
-            harness.stored("a", 600).len(),
-            usize::from(counts),
-            "{name}, {need} MiB"
-        );
+        assert_eq!(harness.stored("a", 600).len(), usize::from(counts), "{name}, {need} MiB");
     }
 }

@@ -87,11 +87,7 @@ impl Sample {
             known.map(|(need, has)| [need.value(), has.value()])
         };
         // A need with page cache would give a wrong size.
-        let has_cache = vm
-            .memory
-            .need
-            .value()
-            .is_some_and(|need| need.includes_cache);
+        let has_cache = vm.memory.need.value().is_some_and(|need| need.includes_cache);
         let throttled = vm.cpu.usage.value().and_then(|usage| usage.throttled);
         let mut sample = Self::from_amounts(
             vm.id,

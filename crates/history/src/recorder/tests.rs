@@ -81,10 +81,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
         urgent: std::collections::BTreeSet::new(),
         by_hand: Vec::new(),
         questions: Vec::new(),
-        verdicts: vec![
-            verdict(Resource::Cpu, cpu, 4.0),
-            verdict(Resource::Memory, memory, 4096.0),
-        ],
+        verdicts: vec![verdict(Resource::Cpu, cpu, 4.0), verdict(Resource::Memory, memory, 4096.0)],
     };
     (snapshot, plan)
 }
@@ -97,14 +94,9 @@ async fn record(
     let mut recorder = Recorder::start(path.to_owned()).unwrap();
     for (after, cpu, memory) in decisions {
         let (snapshot, plan) = decision(Duration::from_secs(after), cpu, memory);
-        assert_eq!(
-            recorder.record_decision(&snapshot, &plan, LONGEST, MOST),
-            None
-        );
+        assert_eq!(recorder.record_decision(&snapshot, &plan, LONGEST, MOST), None);
     }
-    recorder
-        .stop(Moment::from_millis(0), MOST, &Zone::default())
-        .await;
+    recorder.stop(Moment::from_millis(0), MOST, &Zone::default()).await;
     assert_eq!(recorder.dropped(), 0);
 }
 
@@ -117,9 +109,7 @@ async fn minutes_have_means_and_peaks_and_unmeasured_time_is_an_interruption() {
     record(&path, first.chain(later)).await;
     let reader = Reader::open(&path).unwrap();
     let to = NOW + Duration::from_secs(300);
-    let series = reader
-        .series(id(101), NOW, to, Some(Duration::from_secs(60)))
-        .unwrap();
+    let series = reader.series(id(101), NOW, to, Some(Duration::from_secs(60))).unwrap();
     let close = |got: &[Option<f64>], expected: &[Option<f64>]| {
         assert_eq!(got.len(), expected.len(), "{got:?}");
         for (got, expected) in got.iter().zip(expected) {
@@ -127,24 +117,12 @@ async fn minutes_have_means_and_peaks_and_unmeasured_time_is_an_interruption() {
             assert!(difference.abs() < 0.01, "{got:?} {expected:?}");
         }
     };
-    close(
-        &series.cpu.need,
-        &[Some(1.333), Some(1.0), None, None, Some(2.0)],
-    );
-    close(
-        &series.cpu.peak,
-        &[Some(3.0), Some(1.0), None, None, Some(2.0)],
-    );
+    close(&series.cpu.need, &[Some(1.333), Some(1.0), None, None, Some(2.0)]);
+    close(&series.cpu.peak, &[Some(3.0), Some(1.0), None, None, Some(2.0)]);
     assert_eq!(series.cpu.unknown, [0, 0, 60, 60, 0]);
-    close(
-        &series.memory.need,
-        &[Some(2048.0), Some(2048.0), None, None, None],
-    );
+    close(&series.memory.need, &[Some(2048.0), Some(2048.0), None, None, None]);
     assert_eq!(series.memory.unknown, [0, 0, 60, 60, 60]);
-    close(
-        &series.cpu.has,
-        &[Some(4.0), Some(4.0), None, None, Some(4.0)],
-    );
+    close(&series.cpu.has, &[Some(4.0), Some(4.0), None, None, Some(4.0)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,20 +133,12 @@ async fn after_a_restart_or_with_a_clock_set_back_samples_are_added_to_the_same_
     let minute = || {
         let reader = Reader::open(&path).unwrap();
         let to = NOW + Duration::from_secs(60);
-        let series = reader
-            .series(id(101), NOW, to, Some(Duration::from_secs(60)))
-            .unwrap();
+        let series = reader.series(id(101), NOW, to, Some(Duration::from_secs(60))).unwrap();
         (series.cpu.need[0], series.cpu.unknown[0])
     };
     assert_eq!(minute(), (Some(2.0), 20));
     // After an hour, the clock is set back by an hour.
-    record(
-        &path,
-        [3600, 3610, 0, 10]
-            .map(|at| (at, Some(1.0), None))
-            .into_iter(),
-    )
-    .await;
+    record(&path, [3600, 3610, 0, 10].map(|at| (at, Some(1.0), None)).into_iter()).await;
     assert_eq!(minute(), (Some(1.8), 10));
 }
 
@@ -184,10 +154,8 @@ async fn only_the_vms_of_this_node_are_recorded_and_a_container_stays_one() {
             other.container = Some(ContainerView::default());
             snapshot.vms.insert(other.id, other);
             let verdicts = plan.verdicts[..2].to_vec();
-            let verdicts = verdicts.into_iter().map(|verdict| Verdict {
-                vm: id(number),
-                ..verdict
-            });
+            let verdicts =
+                verdicts.into_iter().map(|verdict| Verdict { vm: id(number), ..verdict });
             plan.verdicts.extend(verdicts);
         }
         recorder.record_decision(&snapshot, &plan, LONGEST, MOST);
@@ -198,9 +166,7 @@ async fn only_the_vms_of_this_node_are_recorded_and_a_container_stays_one() {
     assert_eq!(kind(101).unwrap(), GuestKind::Qemu);
     assert_eq!(kind(200).unwrap(), GuestKind::Lxc);
     assert!(matches!(kind(102), Err(HistoryError::NoSamples(_))));
-    let new = reader
-        .trend_samples(id(102), Some(GuestKind::Lxc), NOW)
-        .unwrap();
+    let new = reader.trend_samples(id(102), Some(GuestKind::Lxc), NOW).unwrap();
     let new = new.trends(id(102), &[], NOW);
     assert!(new.kind == GuestKind::Lxc && new.months.is_empty());
 }
@@ -236,18 +202,11 @@ fn another_vm_with_the_same_number_has_its_own_history() {
         minute += 60;
         let rows = vec![(guest(uuid), usage(need))];
         store.add(&[Batch { t: minute, rows }], MOST).unwrap();
-        let rows = Reader::open(&path)
-            .unwrap()
-            .rows(id(101), 0, 0, 6000)
-            .unwrap();
+        let rows = Reader::open(&path).unwrap().rows(id(101), 0, 0, 6000).unwrap();
         rows.len()
     };
     assert_eq!(needs(None, 1000), 1);
-    assert_eq!(
-        needs(Some("a"), 1000),
-        2,
-        "the same VM, whose uuid is known now"
-    );
+    assert_eq!(needs(Some("a"), 1000), 2, "the same VM, whose uuid is known now");
     assert_eq!(needs(Some("b"), 1000), 1, "another VM");
     assert_eq!(needs(None, 1000), 2);
     // The daily peaks of a VM are not those of an earlier one.
@@ -262,13 +221,8 @@ fn a_minute_from_a_clock_that_was_ahead_does_not_change_the_others() {
     let (_dir, path) = file();
     let now = clock::now().as_millis().div_euclid(MINUTE_MS) * 60;
     let mut store = Store::open(&path, now).unwrap();
-    let guest = Guest {
-        vmid: id(101),
-        kind: GuestKind::Qemu,
-        uuid: None,
-        uid: None,
-        name: String::new(),
-    };
+    let guest =
+        Guest { vmid: id(101), kind: GuestKind::Qemu, uuid: None, uid: None, name: String::new() };
     let a_year_ahead = now + 365 * 86_400;
     for t in [a_year_ahead, now - 120, now - 60, now] {
         let rows = vec![(guest.clone(), usage(1000))];
@@ -276,29 +230,16 @@ fn a_minute_from_a_clock_that_was_ahead_does_not_change_the_others() {
     }
     let at = |t: i64| Moment::from_millis(t * 1000);
     let reader = Reader::open(&path).unwrap();
-    let minutes = reader.series(
-        id(101),
-        at(now - 120),
-        at(now),
-        Some(Duration::from_secs(60)),
-    );
+    let minutes = reader.series(id(101), at(now - 120), at(now), Some(Duration::from_secs(60)));
     assert_eq!(minutes.unwrap().cpu.need, [Some(1.0); 2]);
     let present = LEVELS[1].start(now);
     let query = "SELECT count(*) FROM quarter WHERE t = ?1";
-    let rolled_up: i64 = (store.db)
-        .query_row(query, [present], |row| row.get(0))
-        .unwrap();
+    let rolled_up: i64 = (store.db).query_row(query, [present], |row| row.get(0)).unwrap();
     assert_eq!(rolled_up, 0, "the present quarter has not ended");
 }
 
 fn usage(need: i64) -> Row {
-    let cpu = Usage {
-        seconds: 60,
-        need: need * 60,
-        busy: need,
-        peak: need + 5,
-        has: 4000 * 60,
-    };
+    let cpu = Usage { seconds: 60, need: need * 60, busy: need, peak: need + 5, has: 4000 * 60 };
     Row {
         cpu,
         memory: if need % 3 == 0 { Usage::default() } else { cpu },
@@ -311,18 +252,10 @@ fn usage(need: i64) -> Row {
 fn the_limits_of_each_time_are_known_and_an_older_file_gets_them_from_now_on() {
     let (_dir, path) = file();
     let mut store = Store::open(&path, 0).unwrap();
-    let guest = Guest {
-        vmid: id(101),
-        kind: GuestKind::Qemu,
-        uuid: None,
-        uid: None,
-        name: String::new(),
-    };
+    let guest =
+        Guest { vmid: id(101), kind: GuestKind::Qemu, uuid: None, uid: None, name: String::new() };
     let add = |store: &mut Store, t: i64, limits| {
-        let row = Row {
-            limits,
-            ..usage(1000)
-        };
+        let row = Row { limits, ..usage(1000) };
         let rows = vec![(guest.clone(), row)];
         store.add(&[Batch { t, rows }], MOST).unwrap();
     };
@@ -333,10 +266,7 @@ fn the_limits_of_each_time_are_known_and_an_older_file_gets_them_from_now_on() {
         series.unwrap().cpu.max
     };
     add(&mut store, 0, [None, Some(4000), None, None]);
-    store
-        .db
-        .execute_batch("DROP TABLE limits; PRAGMA user_version = 1")
-        .unwrap();
+    store.db.execute_batch("DROP TABLE limits; PRAGMA user_version = 1").unwrap();
     drop(store);
     assert_eq!(maximums(60), [None; 6], "a reader converts the file");
     let mut store = Store::open(&path, 60).unwrap();

@@ -156,10 +156,7 @@ impl Writer {
         self.page.is_some()
             || !lock(&self.pressure_events).is_empty()
             || self.minutes.len() >= TOGETHER
-            || self
-                .minutes
-                .back()
-                .is_some_and(|last| has_new(last) || is_read(last))
+            || self.minutes.back().is_some_and(|last| has_new(last) || is_read(last))
     }
 
     /// Writes everything that waits. If the ledger cannot be written, the resource use of all VMs is unknown, so that
@@ -167,9 +164,7 @@ impl Writer {
     pub(super) fn write(&mut self, most: Mib) -> Result<(), String> {
         let handed_over = std::mem::take(&mut *lock(&self.pressure_events));
         pressure_events::merge(&mut self.taken_pressure_events, handed_over);
-        let samples = self
-            .write_minutes(most)
-            .and_then(|()| self.write_pressure_events());
+        let samples = self.write_minutes(most).and_then(|()| self.write_pressure_events());
         let ledger = self.write_page();
         if ledger.is_err() {
             self.set_spent(LocalBudgetUse::default());
@@ -191,9 +186,8 @@ impl Writer {
     fn write_pressure_events(&mut self) -> Result<(), String> {
         if !self.taken_pressure_events.is_empty() {
             let open = |path: &Path| Store::open(path, seconds(clock::now()));
-            (self.samples).write(open, |store| {
-                store.add_pressure_events(&self.taken_pressure_events)
-            })?;
+            (self.samples)
+                .write(open, |store| store.add_pressure_events(&self.taken_pressure_events))?;
             self.taken_pressure_events.clear();
         }
         Ok(())

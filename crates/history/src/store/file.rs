@@ -62,11 +62,7 @@ impl Store {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
-        let file = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .mode(0o640)
-            .open(path)?;
+        let file = OpenOptions::new().create(true).append(true).mode(0o640).open(path)?;
         let inode = file.metadata()?.ino();
         // The file must be closed before SQLite opens it, because closing releases all locks of this process on the
         // file. Another program could then delete the log (sqlite.org: howtocorrupt.html, 2.2).
@@ -93,9 +89,7 @@ impl Store {
         match missing.first() {
             Some(_) if version == 0 && missing.len() == tables.len() => create(&mut db, tables)?,
             Some(name) => {
-                return Err(StoreError::Damaged(format!(
-                    "the database has no table {name}"
-                )));
+                return Err(StoreError::Damaged(format!("the database has no table {name}")));
             }
             None => check(&db)?,
         }
@@ -103,12 +97,7 @@ impl Store {
         if version < VERSION {
             migrate(&mut db)?;
         }
-        Ok(Self {
-            db,
-            inode,
-            last: None,
-            guests: BTreeMap::new(),
-        })
+        Ok(Self { db, inode, last: None, guests: BTreeMap::new() })
     }
 
     /// Whether `path` is still this file.

@@ -21,12 +21,7 @@ pub(crate) struct Level {
 /// The tables, from fine to coarse. The key of `minute` starts with the time, because the agent then writes only a
 /// thirteenth of the data. The keys of the others start with the VM, because queries read weeks of one VM.
 pub(crate) const LEVELS: [Level; 4] = [
-    Level {
-        table: "minute",
-        step: 60,
-        keep: Some(2 * DAY),
-        parts: "",
-    },
+    Level { table: "minute", step: 60, keep: Some(2 * DAY), parts: "" },
     // The policy also learns the daily peaks by quarters of an hour.
     Level {
         table: "quarter",
@@ -34,18 +29,8 @@ pub(crate) const LEVELS: [Level; 4] = [
         keep: Some(35 * DAY),
         parts: "minute WHERE t >= ?1 AND t < ?2 ORDER BY guest",
     },
-    Level {
-        table: "hour",
-        step: 3600,
-        keep: Some(400 * DAY),
-        parts: BY_GUEST,
-    },
-    Level {
-        table: "day",
-        step: DAY,
-        keep: None,
-        parts: BY_GUEST,
-    },
+    Level { table: "hour", step: 3600, keep: Some(400 * DAY), parts: BY_GUEST },
+    Level { table: "day", step: DAY, keep: None, parts: BY_GUEST },
 ];
 const BY_GUEST: &str = "guest CROSS JOIN quarter ON quarter.guest = guest.id WHERE t >= ?1 AND t < ?2 ORDER BY guest.id";
 

@@ -33,9 +33,7 @@ fn drop_false_pressure(db: &Connection) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         collect(db, guest, 2, day * DAY, (day + 1) * DAY, &mut rows)?;
         let known = rows.iter().filter(|(_, row)| row.memory.seconds > 0);
-        let peak = known
-            .map(|(_, row)| Mib(row.memory.peak.unsigned_abs()))
-            .max();
+        let peak = known.map(|(_, row)| Mib(row.memory.peak.unsigned_abs())).max();
         let is_ample = |peak| !is_little_available(peak, Mib::from_f64(size).saturating_sub(peak));
         if peak.is_some_and(is_ample) {
             let delete = "DELETE FROM sign WHERE guest = ?1 AND day = ?2 AND kind = 'pressure'";

@@ -132,10 +132,7 @@ impl GuestFacts {
             unchecked_on: BTreeSet::new(),
             makes_room_on: BTreeSet::new(),
             occupied: None,
-            scheduled: Usage {
-                cores: 1.0,
-                memory: size,
-            },
+            scheduled: Usage { cores: 1.0, memory: size },
             managed: false,
             peak: None,
             least: None,

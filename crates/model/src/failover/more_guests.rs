@@ -89,17 +89,11 @@ impl MoreGuests {
         let figures = reports.iter().flat_map(|report| &report.overcommit);
         for figure in figures.filter(|it| it.memory.configured_mib > it.memory.capacity_mib) {
             let most = (figure.memory.left().as_f64() / each.as_f64()) as usize;
-            for more in nodes
-                .iter_mut()
-                .filter(|it| it.node == figure.node && it.count > most)
-            {
+            for more in nodes.iter_mut().filter(|it| it.node == figure.node && it.count > most) {
                 (more.count, at_safe_limit) = (most, true);
             }
         }
-        Some(Self {
-            at_safe_limit,
-            ..Self::new(each, spare.is_some(), nodes)
-        })
+        Some(Self { at_safe_limit, ..Self::new(each, spare.is_some(), nodes) })
     }
 
     /// The median size of the VMs, or of the containers if there is no VM. Many small containers would suggest capacity for
@@ -117,14 +111,10 @@ impl MoreGuests {
 /// A guest with an unknown need keeps its size. A container keeps its limit, but occupies only what it uses.
 fn sufficient(guest: &GuestNeed) -> Mib {
     let size = guest.memory.size.or(guest.memory.has);
-    let peak = guest
-        .memory
-        .peak
-        .filter(|_| guest.kind == GuestKind::Lxc && !guest.memory.provisional);
+    let peak =
+        guest.memory.peak.filter(|_| guest.kind == GuestKind::Lxc && !guest.memory.provisional);
     let at_peak = peak.map(|it| sufficient_size(guest.kind, Resource::Memory.amount(it)).value());
-    size.map_or(Mib::ZERO, |size| {
-        Mib::from_f64(size.min(at_peak.unwrap_or(size)))
-    })
+    size.map_or(Mib::ZERO, |size| Mib::from_f64(size.min(at_peak.unwrap_or(size))))
 }
 
 /// The memory that a guest occupies now, and at its recommended size. There it counts with at least its peak, so that a rise

@@ -53,8 +53,7 @@ impl OwnPeaks {
     /// Adds a reading.
     pub fn note(&mut self, now: Moment, used: Mib) {
         const DAY: Duration = Duration::from_secs(86_400);
-        self.0
-            .retain(|(at, _)| now.since(*at).max(at.since(now)) < DAY * 30);
+        self.0.retain(|(at, _)| now.since(*at).max(at.since(now)) < DAY * 30);
         let covers = |(at, peak): &(Moment, Mib)| *peak >= used && now.since(*at) < DAY;
         if !self.0.last().is_some_and(covers) {
             self.0.retain(|(_, peak)| *peak > used);

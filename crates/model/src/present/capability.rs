@@ -7,17 +7,9 @@ use crate::{Capability, CapabilityCause};
 impl fmt::Display for Capability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Now {
-                least,
-                most,
-                shrinks,
-            } => {
+            Self::Now { least, most, shrinks } => {
                 write!(f, "can change now, {least} to {most}")?;
-                if *shrinks {
-                    Ok(())
-                } else {
-                    f.write_str(", upwards only")
-                }
+                if *shrinks { Ok(()) } else { f.write_str(", upwards only") }
             }
             Self::AfterPowerCycle { why, .. } => {
                 write!(f, "needs other options and a power cycle: {why}")

@@ -40,10 +40,9 @@ impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotYet => f.write_str("has not answered yet"),
-            Self::Silent { seconds } => write!(
-                f,
-                "has answered no question of the last {seconds} s about this resource"
-            ),
+            Self::Silent { seconds } => {
+                write!(f, "has answered no question of the last {seconds} s about this resource")
+            }
             Self::Text(text) => f.write_str(text),
         }
     }
@@ -184,24 +183,9 @@ mod tests {
                 json!({"silent": {"seconds": 9}}),
                 "has answered no question of the last 9 s about this resource",
             ),
-            (
-                code("unmeasured"),
-                "why",
-                json!({"quorum": "EIO"}),
-                "quorum: EIO",
-            ),
-            (
-                code("no_lever"),
-                "why",
-                json!("keeps_vcpus"),
-                "the guest does not release vCPUs",
-            ),
-            (
-                code("fixed"),
-                "why",
-                json!("one_core"),
-                "the VM has one core",
-            ),
+            (code("unmeasured"), "why", json!({"quorum": "EIO"}), "quorum: EIO"),
+            (code("no_lever"), "why", json!("keeps_vcpus"), "the guest does not release vCPUs"),
+            (code("fixed"), "why", json!("one_core"), "the VM has one core"),
             (
                 code("hand_over"),
                 "why",

@@ -91,9 +91,7 @@ impl fmt::Display for Outcome {
 
 impl fmt::Display for KnownPeak {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            at, days, needs, ..
-        } = self;
+        let Self { at, days, needs, .. } = self;
         write!(f, "{needs} from about {at}, {days}")
     }
 }

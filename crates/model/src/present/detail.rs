@@ -31,9 +31,7 @@ pub fn being_released(kind: GuestKind, vm: VmId) -> String {
 
 /// The result of an `apply`: `vCPUs 1 → 4 applied, balloon 4 GiB → 6 GiB refused: the guest is locked`.
 pub fn applied(changes: &[ChangeResult]) -> String {
-    let each = changes
-        .iter()
-        .map(|done| format!("{} {}", done.change, done.outcome));
+    let each = changes.iter().map(|done| format!("{} {}", done.change, done.outcome));
     each.collect::<Vec<_>>().join(", ")
 }
 
@@ -52,9 +50,7 @@ pub fn hints(valid: &[Hint], refused: &[String]) -> String {
     if valid.is_empty() {
         return "the guest has no hint".to_owned();
     }
-    let each = valid
-        .iter()
-        .map(|hint| format!("at least {} until {}", hint.at_least, hint.until));
+    let each = valid.iter().map(|hint| format!("at least {} until {}", hint.at_least, hint.until));
     let refused = refused.iter().map(|why| format!("not stored: {why}"));
     each.chain(refused).collect::<Vec<_>>().join(", ")
 }

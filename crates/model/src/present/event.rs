@@ -35,11 +35,9 @@ impl EventKind {
     /// The event in a few words, as a heading above a long sentence.
     pub fn title(&self) -> String {
         match self {
-            Self::Changed(done) => format!(
-                "change of {} {}",
-                done.change.method.resource(),
-                done.outcome.word()
-            ),
+            Self::Changed(done) => {
+                format!("change of {} {}", done.change.method.resource(), done.outcome.word())
+            }
             Self::WantsMore { resource, .. } => format!("starved of {resource}"),
             Self::HostLimit { resource, .. } => format!("the node is low on {resource}"),
             Self::ProgramKilled { .. } => "out of memory".to_owned(),
@@ -82,16 +80,8 @@ impl fmt::Display for Sentence<'_> {
         match self.0 {
             // Changes and their obstacles.
             EventKind::Changed(done) => done.fmt(f),
-            EventKind::WantsMore {
-                resource,
-                wants,
-                limit,
-                why,
-            } => {
-                write!(
-                    f,
-                    "needs {wants} of {resource}, but can have at most {limit}: {why}"
-                )
+            EventKind::WantsMore { resource, wants, limit, why } => {
+                write!(f, "needs {wants} of {resource}, but can have at most {limit}: {why}")
             }
             EventKind::HostLimit { resource, why } => {
                 write!(f, "the node has too little free {resource}: {why}")
@@ -119,13 +109,7 @@ impl fmt::Display for Sentence<'_> {
                     "stored the options before the first change: {what}; {release} restores them"
                 )
             }
-            EventKind::ByHand {
-                option,
-                from,
-                to,
-                hold,
-                was_agents,
-            } => {
+            EventKind::ByHand { option, from, to, hold, was_agents } => {
                 let limit = to
                     .filter(|to| *to > 0)
                     .map_or(String::new(), |_| default_limit(*option, guest));
@@ -168,9 +152,7 @@ impl fmt::Display for Sentence<'_> {
             // Problems.
             EventKind::Degraded { why, .. } => f.write_str(why),
             EventKind::Recovered { what, after, why } => {
-                let end = why
-                    .as_ref()
-                    .map_or_else(|| solved(what, guest), ToString::to_string);
+                let end = why.as_ref().map_or_else(|| solved(what, guest), ToString::to_string);
                 write!(f, "recovered after {}: {end}", span(*after))
             }
 
@@ -334,14 +316,7 @@ impl fmt::Display for CommandRecord {
 impl fmt::Display for Day {
     /// `the last day: agents on 2 of 3 nodes, 12 VMs, 34 changes; pve3: agent does not report`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            nodes,
-            agents,
-            vms,
-            changes,
-            faults,
-            attention,
-        } = self;
+        let Self { nodes, agents, vms, changes, faults, attention } = self;
         write!(
             f,
             "the last day: agents on {agents} of {}, {}, {}",
@@ -378,38 +353,22 @@ mod tests {
             method: Method::Vcpus,
             from: Amount::Cpu(Cores::whole(1)),
             to: Amount::Cpu(Cores::whole(4)),
-            reason: Reason::NeedsMore {
-                need: Amount::Cpu(Cores::from_f64(3.6)),
-            },
+            reason: Reason::NeedsMore { need: Amount::Cpu(Cores::from_f64(3.6)) },
         };
         let at = Moment::from_millis(0);
-        let done = ChangeResult {
-            change,
-            outcome,
-            now,
-            at,
-            took: Duration::from_millis(1_230),
-        };
+        let done = ChangeResult { change, outcome, now, at, took: Duration::from_millis(1_230) };
         Event {
             at,
             node: "pve1".parse().unwrap(),
-            vm: Some(VmRef {
-                id,
-                name,
-                tags: vec![],
-                kind: GuestKind::Qemu,
-            }),
+            vm: Some(VmRef { id, name, tags: vec![], kind: GuestKind::Qemu }),
             kind: EventKind::Changed(Box::new(done)),
         }
     }
 
     #[test]
     fn a_change_reads_as_one_sentence_with_its_numbers() {
-        let now = Reading::known(
-            Amount::Cpu(Cores::whole(4)),
-            Moment::from_millis(0),
-            Source::Qemu,
-        );
+        let now =
+            Reading::known(Amount::Cpu(Cores::whole(4)), Moment::from_millis(0), Source::Qemu);
         let text = event(Outcome::Applied, now).to_string();
         assert_eq!(
             text,
@@ -419,20 +378,11 @@ mod tests {
 
     #[test]
     fn the_event_of_an_unfinished_change_shows_the_outcome_and_the_current_value() {
-        let now = Reading::known(
-            Amount::Cpu(Cores::whole(1)),
-            Moment::from_millis(0),
-            Source::Qemu,
-        );
-        let text = event(
-            Outcome::Pending("waits for a power cycle".to_owned().into()),
-            now,
-        )
-        .to_string();
-        assert!(
-            text.ends_with("pending: waits for a power cycle (now 1 core)"),
-            "{text}"
-        );
+        let now =
+            Reading::known(Amount::Cpu(Cores::whole(1)), Moment::from_millis(0), Source::Qemu);
+        let text =
+            event(Outcome::Pending("waits for a power cycle".to_owned().into()), now).to_string();
+        assert!(text.ends_with("pending: waits for a power cycle (now 1 core)"), "{text}");
         let text = event(
             Outcome::Unknown("qm did not end within 120 s".to_owned().into()),
             Reading::unknown(""),
@@ -446,20 +396,11 @@ mod tests {
 
     #[test]
     fn no_text_about_a_problem_shows_its_identifier() {
-        for name in [
-            "vm-101-cpu-unmeasured",
-            "host-memory",
-            "pve-api",
-            "from-a-later-version",
-        ] {
+        for name in ["vm-101-cpu-unmeasured", "host-memory", "pve-api", "from-a-later-version"] {
             let what = Problem::from(name.to_owned());
             assert!(!what.title().contains(name));
             for why in [None, Some(ProblemEnd::NotFoundAgain(what.clone()))] {
-                let end = EventKind::Recovered {
-                    what: what.clone(),
-                    after: Duration::ZERO,
-                    why,
-                };
+                let end = EventKind::Recovered { what: what.clone(), after: Duration::ZERO, why };
                 let texts = format!("{} {}", end.title(), end.sentence(GuestKind::Qemu));
                 assert!(!texts.contains(name), "{texts}");
             }
@@ -474,10 +415,7 @@ mod tests {
                 Outcome::Pending(why()),
                 "`vm-autoscale doctor 101` shows how the running container can be resized.",
             ),
-            (
-                Outcome::Unknown(why()),
-                "check the container: `pct status 101",
-            ),
+            (Outcome::Unknown(why()), "check the container: `pct status 101"),
         ] {
             let mut event = event(outcome, Reading::unknown(""));
             if let EventKind::Changed(done) = &mut event.kind {
@@ -498,17 +436,12 @@ mod tests {
             detail: detail.to_owned(),
             is_pending: false,
         };
-        let pause = Command::Pause {
-            scope: PauseScope::Node,
-            reason: "storage maintenance".to_owned(),
-        };
+        let pause =
+            Command::Pause { scope: PauseScope::Node, reason: "storage maintenance".to_owned() };
         let text = record(pause, CommandOutcome::Done, "").to_string();
         assert_eq!(text, "pause by root@pam (storage maintenance)");
-        let release = Command::Release {
-            undo_prepare: false,
-            vmid: "101".parse().unwrap(),
-            force: false,
-        };
+        let release =
+            Command::Release { undo_prepare: false, vmid: "101".parse().unwrap(), force: false };
         let text = record(release, CommandOutcome::Waiting, "locked (backup)").to_string();
         assert_eq!(text, "release by root@pam: waiting: locked (backup)");
     }

@@ -35,11 +35,7 @@ impl Display for FailoverObstacle {
             Self::Disarmed => f.write_str("HA is disarmed"),
             Self::NoNode { vmid } => write!(f, "no other node may take {}", named(vmid)),
             Self::TooFewCpus { vmid } => write!(f, "too few CPUs for {}", named(vmid)),
-            Self::NotOnNode {
-                vmid,
-                resource,
-                node,
-            } => {
+            Self::NotOnNode { vmid, resource, node } => {
                 let resource = match resource {
                     LocalResource::Disk => "a disk",
                     LocalResource::Device => "a device",
@@ -68,27 +64,19 @@ impl FailoverObstacle {
             Self::TooFewCpus { .. } => {
                 "Give the VM fewer cores, or limit it to the larger nodes with an HA rule."
             }
-            Self::NotOnNode {
-                resource: LocalResource::Disk,
-                ..
-            } => {
+            Self::NotOnNode { resource: LocalResource::Disk, .. } => {
                 "A guest starts only where its disks are. Move them to shared storage, or replicate them to every node that \
                  may take the guest. Eject local CD images, and set shared=1 on a mount point that all nodes have."
             }
-            Self::NotOnNode {
-                resource: LocalResource::Device,
-                ..
-            } => {
+            Self::NotOnNode { resource: LocalResource::Device, .. } => {
                 "Pass a device through with a resource mapping, and limit the guest to the nodes of that mapping with an HA rule."
             }
-            Self::NotOnNode {
-                resource: LocalResource::Hookscript,
-                ..
-            } => "Copy the hookscript to every node, and make it executable.",
-            Self::NotOnNode {
-                resource: LocalResource::CloudInitFile,
-                ..
-            } => "Put the files of `cicustom` on shared storage, or copy them to every node.",
+            Self::NotOnNode { resource: LocalResource::Hookscript, .. } => {
+                "Copy the hookscript to every node, and make it executable."
+            }
+            Self::NotOnNode { resource: LocalResource::CloudInitFile, .. } => {
+                "Put the files of `cicustom` on shared storage, or copy them to every node."
+            }
             Self::Unchecked { .. } => {
                 "Set shared=1 on a mount point, a disk or a storage that all nodes have. A hookscript or a file of `cicustom` on local \
                  storage can be checked only on nodes with an agent."
@@ -138,11 +126,7 @@ impl Display for MoreGuests {
 impl Takeover {
     /// The answer in words, or `unknown`.
     pub fn words(&self) -> &'static str {
-        if self.unknown {
-            "unknown"
-        } else {
-            self.answer.words()
-        }
+        if self.unknown { "unknown" } else { self.answer.words() }
     }
 
     /// `101, 102 to pve2 (full); 103 to pve3; 104 cannot start`. Empty without guests.
@@ -179,10 +163,7 @@ impl Takeover {
         }
         let lacks = (self.lacks_mib > Mib::ZERO).then(|| format!("{lacks} lacking on {nodes}"));
         let obstacle = self.obstacle.as_ref().map(ToString::to_string);
-        lacks
-            .into_iter()
-            .chain(obstacle)
-            .reduce(|a, b| format!("{a}; {b}"))
+        lacks.into_iter().chain(obstacle).reduce(|a, b| format!("{a}; {b}"))
     }
 }
 
@@ -199,20 +180,13 @@ impl Failover {
             };
         }
         (self.summary, self.next, self.notes) = (self.headline(), self.commands(), self.remarks());
-        self.moves = self
-            .nodes
-            .iter()
-            .filter_map(|loss| self.moves_of(loss))
-            .collect();
+        self.moves = self.nodes.iter().filter_map(|loss| self.moves_of(loss)).collect();
         self
     }
 
     /// The warning, if the HA guests of a node have `risk`. It names no guest.
     pub fn warning(&self, risk: FailoverRisk) -> Option<String> {
-        let at_risk = self
-            .nodes
-            .iter()
-            .filter(|loss| loss.ha.has_risk(risk) == Some(true));
+        let at_risk = self.nodes.iter().filter(|loss| loss.ha.has_risk(risk) == Some(true));
         let only = Self {
             nodes: at_risk.cloned().collect(),
             ha_guests: self.ha_guests,
@@ -264,10 +238,7 @@ impl Failover {
         match takeover.answer {
             _ if takeover.unknown => {
                 let settings = || {
-                    format!(
-                        "this version does not understand {}",
-                        self.not_understood.join(", ")
-                    )
+                    format!("this version does not understand {}", self.not_understood.join(", "))
                 };
                 let why = takeover.reason().unwrap_or_else(settings);
                 format!("It is unknown whether the cluster can lose a node: {why}.")
@@ -298,10 +269,7 @@ impl Failover {
         let opt_in = BTreeSet::from_iter(self.advised().flat_map(|takeover| &takeover.opt_in));
         let smaller =
             BTreeSet::from_iter(self.advised().flat_map(|takeover| &takeover.make_smaller));
-        let remains = self
-            .advised()
-            .map(|takeover| takeover.still_lacks_mib)
-            .max();
+        let remains = self.advised().map(|takeover| takeover.still_lacks_mib).max();
         let scheduler = self.better_crs.as_ref().map(|crs| NextCommand {
             command: format!("pvesh set /cluster/options --crs {crs}"),
             effect: "To close the gap, let HA place guests by their size".to_owned(),
@@ -318,42 +286,30 @@ impl Failover {
         };
         let first = format!("{goal}, let the agent reclaim memory from these VMs");
         let steps = [("manage", opt_in, first), ("rightsize", smaller, second)];
-        let steps = steps
-            .into_iter()
-            .filter(|(_, guests, _)| !guests.is_empty());
+        let steps = steps.into_iter().filter(|(_, guests, _)| !guests.is_empty());
         let command = |(name, guests, effect): (&str, BTreeSet<&VmId>, String)| {
             let guests = Vec::from_iter(guests.into_iter().map(ToString::to_string));
-            NextCommand {
-                command: format!("vm-autoscale {name} {}", guests.join(" ")),
-                effect,
-            }
+            NextCommand { command: format!("vm-autoscale {name} {}", guests.join(" ")), effect }
         };
         scheduler.into_iter().chain(steps.map(command)).collect()
     }
 
     fn remarks(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        let lacks_memory = self
-            .nodes
-            .iter()
-            .any(|loss| loss.all.lacks_mib.max(loss.ha.lacks_mib) > Mib::ZERO);
+        let lacks_memory =
+            self.nodes.iter().any(|loss| loss.all.lacks_mib.max(loss.ha.lacks_mib) > Mib::ZERO);
         for (obstacle, why) in [
             (AgentObstacle::Absent, "no agent runs there"),
             (AgentObstacle::Stopped, "the agent is stopped or silent"),
             (AgentObstacle::Paused, "the agent is paused"),
-            (
-                AgentObstacle::NoOffer,
-                "the agent is older, or has just started",
-            ),
+            (AgentObstacle::NoOffer, "the agent is older, or has just started"),
         ] {
             let losses =
                 (self.nodes.iter()).filter(|loss| loss.online && loss.agent == Some(obstacle));
             let nodes = Vec::from_iter(losses.map(|loss| &loss.node));
             if lacks_memory && !nodes.is_empty() {
                 let nodes = listed(&nodes, "and");
-                notes.push(format!(
-                    "Guests on {nodes} count at their full size: {why}."
-                ));
+                notes.push(format!("Guests on {nodes} count at their full size: {why}."));
             }
         }
         if lacks_memory && self.unknown_needs > 0 {

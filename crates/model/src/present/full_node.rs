@@ -8,12 +8,7 @@ impl fmt::Display for FullNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the node lacks {}; ", self.lacks)?;
         match &self.migration {
-            Some(Migration {
-                vm,
-                name,
-                frees,
-                to,
-            }) => write!(
+            Some(Migration { vm, name, frees, to }) => write!(
                 f,
                 "VM {vm} ({name}) occupies {frees} and would fit on {to}: `qm migrate {vm} {to} --online`"
             ),
@@ -26,12 +21,8 @@ impl fmt::Display for FullNode {
 pub fn resting_rule(reason: &Reason) -> Option<&'static str> {
     match reason {
         Reason::KeepsSize { free: Some(_), .. }
-        | Reason::Reclaimable {
-            original: Amount::Memory(_),
-        }
-        | Reason::GetsBack {
-            original: Amount::Memory(_),
-        } => Some(
+        | Reason::Reclaimable { original: Amount::Memory(_) }
+        | Reason::GetsBack { original: Amount::Memory(_) } => Some(
             "The agent reclaims memory from a VM only while the node is low on memory. The VM then keeps its peak of the last \
              three hours plus headroom, and more if memory is left, in order of priority. \
              With `shrink: always`, it shrinks whenever it needs less.",

@@ -85,10 +85,7 @@ mod tests {
         let vms = [105, 106, 107, 111].map(|id| VmId::try_from(id).unwrap());
         for (vms, line) in [
             (&vms[..1], "  qm reboot 105"),
-            (
-                &vms[..],
-                "  for vm in 105 106 107 111; do qm reboot $vm; done",
-            ),
+            (&vms[..], "  for vm in 105 106 107 111; do qm reboot $vm; done"),
         ] {
             assert_eq!(power_cycle_due(vms).lines().last(), Some(line));
         }
@@ -104,16 +101,10 @@ mod tests {
             (104, "has 1040 MiB"),
         ];
         let shared = shared_texts(texts.map(|(vm, text)| (id(vm), text.to_owned())));
-        let lines = shared
-            .iter()
-            .map(|(vms, text)| format!("{}: {text}", ranges(vms)));
+        let lines = shared.iter().map(|(vms, text)| format!("{}: {text}", ranges(vms)));
         assert_eq!(
             Vec::from_iter(lines),
-            [
-                "101 103: run `qm start VMID`",
-                "102: has 1020 MiB",
-                "104: has 1040 MiB"
-            ]
+            ["101 103: run `qm start VMID`", "102: has 1020 MiB", "104: has 1040 MiB"]
         );
     }
 }

@@ -220,10 +220,7 @@ impl Verdict {
         }
         let next = self.outlook.as_ref();
         let rule = next.map(|next| outlook(kind, next, self.allocation.get(), now));
-        Some(
-            self.reason
-                .acts_when(kind, self.vm, self.resource, rule, now),
-        )
+        Some(self.reason.acts_when(kind, self.vm, self.resource, rule, now))
     }
 }
 
@@ -236,12 +233,10 @@ pub fn outlook(
 ) -> String {
     let guest = kind.noun();
     let of = allocation.map_or(String::new(), |has| format!(" of {has}"));
-    let grows = outlook
-        .grows_at
-        .map(|at| match outlook.grows_after.as_secs_f64() {
-            0.0 => format!("usage reaches {at}{of}: the {guest} grows at once"),
-            seconds => format!("usage stays at {at}{of} for {seconds} s: the {guest} grows"),
-        });
+    let grows = outlook.grows_at.map(|at| match outlook.grows_after.as_secs_f64() {
+        0.0 => format!("usage reaches {at}{of}: the {guest} grows at once"),
+        seconds => format!("usage stays at {at}{of} for {seconds} s: the {guest} grows"),
+    });
     let below = outlook.shrinks_below;
     let below = below.map(|low| format!("usage stays below {low}: the {guest} shrinks"));
     let shrinks = outlook.shrink.as_ref().map(|next| match grows {
@@ -271,10 +266,7 @@ fn higher_ceiling(kind: GuestKind, resource: Resource) -> String {
 
 fn next_shrink(guest: &str, next: &NextShrink, now: Moment) -> String {
     let wait = remaining(next.not_before, now);
-    let shrinks = format!(
-        "the {guest} shrinks to {} in {wait} at the earliest",
-        next.to
-    );
+    let shrinks = format!("the {guest} shrinks to {} in {wait} at the earliest", next.to);
     match next.peak {
         _ if next.watch_first => {
             format!(

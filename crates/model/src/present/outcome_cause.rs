@@ -118,11 +118,8 @@ mod tests {
 
     #[test]
     fn the_json_of_an_outcome_is_its_sentence_and_is_read_back_as_text() {
-        let pending = PendingOption {
-            kind: GuestKind::Lxc,
-            vm: "200".parse().unwrap(),
-            option: "memory",
-        };
+        let pending =
+            PendingOption { kind: GuestKind::Lxc, vm: "200".parse().unwrap(), option: "memory" };
         let failed = OutcomeCause::RevertFailed(pending, "EIO".to_owned());
         let outcome = Outcome::Pending(OutcomeCause::WaitsForPowerCycle.followed_by(failed));
         let sentence = "the value waits for the next power cycle; cannot revert the pending value (EIO); \

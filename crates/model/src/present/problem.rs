@@ -162,12 +162,7 @@ pub fn slow_program(command: &Argv) -> String {
 /// The problem of a guest that the agent made smaller and does not enlarge again; `None` if the guest has enough, or if
 /// the obstacle is a limit, a full node or a wait that ends by itself.
 pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
-    let Verdict {
-        vm,
-        resource,
-        reason,
-        ..
-    } = verdict;
+    let Verdict { vm, resource, reason, .. } = verdict;
     let remedy = match reason {
         _ if !verdict.misses_own_size => return None,
         Reason::NotAutomatic { .. }
@@ -215,11 +210,7 @@ impl Verdict {
         }
         let is_at_ceiling = matches!(
             self.reason,
-            Reason::AtCeiling { .. }
-                | Reason::AtMax {
-                    is_ceiling: true,
-                    ..
-                }
+            Reason::AtCeiling { .. } | Reason::AtMax { is_ceiling: true, .. }
         );
         if is_at_ceiling && matches!(self.method, Some(Method::Cores | Method::Limit)) {
             return "the node has no more capacity".to_owned();
@@ -238,17 +229,15 @@ impl Verdict {
             return format!("`vm-autoscale {command} {}` shows {shows}", self.vm);
         }
         let assessed = assessed.filter(|guest| guest.resource(self.resource).grow_to.is_some());
-        let step = assessed
-            .and_then(GuestNeed::growth_step)
-            .unwrap_or_else(|| {
-                let maximum = self.allocation.get().map(|has| sufficient_size(kind, has));
-                // A guest that is not at its maximum needs only the preparation.
-                let is_higher = |size: &Amount| match need.and_then(|need| need.maximum) {
-                    Some(maximum) => size.value() > maximum,
-                    None => need.is_some() || matches!(self.reason, Reason::AtMax { .. }),
-                };
-                GrowthStep::Range(Vec::from_iter(maximum.filter(is_higher)))
-            });
+        let step = assessed.and_then(GuestNeed::growth_step).unwrap_or_else(|| {
+            let maximum = self.allocation.get().map(|has| sufficient_size(kind, has));
+            // A guest that is not at its maximum needs only the preparation.
+            let is_higher = |size: &Amount| match need.and_then(|need| need.maximum) {
+                Some(maximum) => size.value() > maximum,
+                None => need.is_some() || matches!(self.reason, Reason::AtMax { .. }),
+            };
+            GrowthStep::Range(Vec::from_iter(maximum.filter(is_higher)))
+        });
         let step = growth_step(kind, self.vm, &step);
         let cache = if need.is_some_and(|need| need.may_be_cache) {
             "; a cache in the guest, such as the ZFS ARC, fills any size, so limit that first"
@@ -263,10 +252,7 @@ fn growth_step(kind: GuestKind, vm: VmId, step: &GrowthStep) -> String {
     match step {
         GrowthStep::PowerCycle => format!("`qm reboot {vm}`"),
         GrowthStep::Range(maximums) => {
-            format!(
-                "`{}` in the configuration file",
-                range_section(kind, vm, maximums)
-            )
+            format!("`{}` in the configuration file", range_section(kind, vm, maximums))
         }
     }
 }
@@ -276,16 +262,10 @@ fn way_to_more_memory(limit: MemoryLimit, assessed: Option<&GuestNeed>) -> Strin
     match (limit, assessed.map(|guest| (guest, guest.growth_step()))) {
         (MemoryLimit::Node, _) => FREE_MEMORY_ON_NODE.to_owned(),
         (MemoryLimit::Guest, Some((guest, Some(step)))) => {
-            format!(
-                "{} lets it grow",
-                growth_step(guest.kind, guest.vmid, &step)
-            )
+            format!("{} lets it grow", growth_step(guest.kind, guest.vmid, &step))
         }
         (MemoryLimit::Guest, Some((guest, None))) if guest.memory.advised.is_some() => {
-            format!(
-                "`vm-autoscale rightsize {}` shows a larger fixed size",
-                guest.vmid
-            )
+            format!("`vm-autoscale rightsize {}` shows a larger fixed size", guest.vmid)
         }
         (MemoryLimit::Guest, _) => "give it more memory".to_owned(),
     }
@@ -314,17 +294,8 @@ impl GuestNeed {
 pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
     Some(match &verdict.reason {
         Reason::AtMax { .. } | Reason::AtCeiling { .. } => verdict.way_to_grow(None),
-        Reason::HostFull {
-            resource,
-            free,
-            committed,
-        }
-        | Reason::WaitsForCapacity {
-            resource,
-            free,
-            committed,
-            ..
-        } => format!(
+        Reason::HostFull { resource, free, committed }
+        | Reason::WaitsForCapacity { resource, free, committed, .. } => format!(
             "{free} free under the limits ({}{}), and a VM needs more",
             host_limits(*resource, host),
             committed_suffix(committed)
@@ -348,9 +319,7 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
                 | MethodObstacle::BalloonMinimum(_)
                 | MethodObstacle::PreviousMethod,
         } => return None,
-        Reason::NoMethod {
-            why: MethodObstacle::Incapable(why),
-        } if why.is_ordinary() => format!(
+        Reason::NoMethod { why: MethodObstacle::Incapable(why) } if why.is_ordinary() => format!(
             "{}; `vm-autoscale prepare {}` shows whether other options help, and `{}: {{method: off}}` accepts the present size",
             unchanged_resource(verdict.resource, why),
             verdict.vm,
@@ -367,19 +336,12 @@ fn host_limits(resource: Resource, host: &HostLimits) -> String {
     match (resource, host.cpu_overcommit) {
         (Resource::Cpu, None) => format!("host.max_cpu is {}", host.max_cpu),
         (Resource::Cpu, Some(ratio)) => {
-            format!(
-                "host.max_cpu is {}, host.cpu_overcommit {ratio}",
-                host.max_cpu
-            )
+            format!("host.max_cpu is {}, host.cpu_overcommit {ratio}", host.max_cpu)
         }
         (Resource::Memory, _) => format!(
             "host.max_memory is {}, host.reserve_memory {}{}, host.memory_overcommit {}",
             host.max_memory,
-            if host.is_reserve_written {
-                ""
-            } else {
-                "at most "
-            },
+            if host.is_reserve_written { "" } else { "at most " },
             host.reserve_memory,
             host.memory_overcommit
         ),

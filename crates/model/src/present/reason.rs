@@ -329,10 +329,7 @@ impl Reason {
             Self::Hinted { until, .. } => {
                 return (Tone::Acts, format!("hint {}", remaining(*until, now)));
             }
-            Self::InPlaceOfProgram {
-                why: NoAnswer::NotYet,
-                ..
-            } => (Tone::Waits, "program starts"),
+            Self::InPlaceOfProgram { why: NoAnswer::NotYet, .. } => (Tone::Waits, "program starts"),
             Self::InPlaceOfProgram { .. } => (Tone::Stuck, "program fails"),
 
             // Nothing to change.
@@ -410,9 +407,7 @@ impl Reason {
 
 /// The CPU or memory that is committed to VMs, for the end of a parenthesis.
 pub(super) fn committed_suffix(committed: &Option<Amount>) -> String {
-    committed.map_or(String::new(), |committed| {
-        format!("; {committed} committed to VMs")
-    })
+    committed.map_or(String::new(), |committed| format!("; {committed} committed to VMs"))
 }
 
 #[cfg(test)]

@@ -25,10 +25,7 @@ impl ScalingRange {
         };
         let prepare = format!("`vm-autoscale manage {vm} --prepare`");
         match hindrance {
-            Hindrance::NotPrepared {
-                then,
-                is_prepare_set,
-            } => {
+            Hindrance::NotPrepared { then, is_prepare_set } => {
                 let step = if *is_prepare_set {
                     format!("Run {prepare}")
                 } else {
@@ -59,10 +56,9 @@ impl ScalingRange {
                 };
                 format!("{reach}: the guest leaves new vCPUs offline{keeps}. {step}")
             }
-            Hindrance::NeedsCpuLimit => format!(
-                "{reach}: Proxmox VE plugs vCPUs only into Linux. {}.",
-                cpu_limit_offer(vm)
-            ),
+            Hindrance::NeedsCpuLimit => {
+                format!("{reach}: Proxmox VE plugs vCPUs only into Linux. {}.", cpu_limit_offer(vm))
+            }
             Hindrance::FixedCores => {
                 format!("{reach}. Set `prepare: true` to let its cores follow cpu.max.")
             }
@@ -104,14 +100,9 @@ impl ScalingRange {
         let is_stuck = matches!(
             reason,
             Reason::AtCeiling { .. }
-                | Reason::AtMax {
-                    is_ceiling: true,
-                    ..
-                }
+                | Reason::AtMax { is_ceiling: true, .. }
                 | Reason::NoMethod { .. }
-                | Reason::Fixed {
-                    why: FixedBy::OneCore
-                }
+                | Reason::Fixed { why: FixedBy::OneCore }
         );
         let first = match self.hindrance.as_ref().filter(|_| is_stuck)? {
             Hindrance::UnusedVirtioMem { .. } => {
@@ -124,9 +115,7 @@ impl ScalingRange {
             }
             _ => return None,
         };
-        Some(format!(
-            "{first}a power cycle has applied the pending options"
-        ))
+        Some(format!("{first}a power cycle has applied the pending options"))
     }
 
     /// Whether the limits let the guest have no other size than its configured one, unless the node is low on memory.
@@ -173,10 +162,7 @@ impl ScalingRange {
     fn growth(&self) -> String {
         let max = self.resource.amount(self.max);
         if self.max <= self.size {
-            format!(
-                "has its maximum of {max} (raise it with `{}.max`)",
-                self.resource.key()
-            )
+            format!("has its maximum of {max} (raise it with `{}.max`)", self.resource.key())
         } else if self.awaits_test {
             format!(
                 "can reach the {max} that you allow if the guest passes the agent's test of virtio-mem"

@@ -52,16 +52,13 @@ impl Shortage {
                 format!("the {guest} was short of memory at {at}, but no program was seen to die")
             }
             Loss::Inferred => format!("the {guest}'s kernel has probably killed a program at {at}"),
-            Loss::Counted(count) => format!(
-                "the {guest}'s kernel killed {} at {at}",
-                counted(count, "program")
-            ),
+            Loss::Counted(count) => {
+                format!("the {guest}'s kernel killed {} at {at}", counted(count, "program"))
+            }
         };
         let enough = Mib::gib((self.need.max(self.had).0 * 5 / 4).div_ceil(1024));
-        let in_advance = format!(
-            "give it a larger size, or `memory: {{min: {}GiB}}`",
-            enough.0 / 1024
-        );
+        let in_advance =
+            format!("give it a larger size, or `memory: {{min: {}GiB}}`", enough.0 / 1024);
         let (why, step) = match &self.cause {
             ShortageCause::Node(obstacle) if obstacle.auto_ballooned.is_some() => (
                 "Proxmox VE would have shrunk another VM on a fuller node".to_owned(),
@@ -78,15 +75,13 @@ impl Shortage {
                 "it cannot grow while it migrates".to_owned(),
                 "migrate it when no large job is due".to_owned(),
             ),
-            ShortageCause::Pause => (
-                "the agent was paused".to_owned(),
-                "run `vm-autoscale resume`".to_owned(),
-            ),
+            ShortageCause::Pause => {
+                ("the agent was paused".to_owned(), "run `vm-autoscale resume`".to_owned())
+            }
             ShortageCause::Guest { why, step } => (why.clone(), step.clone()),
-            ShortageCause::Speed => (
-                "its need rose faster than it could grow".to_owned(),
-                in_advance,
-            ),
+            ShortageCause::Speed => {
+                ("its need rose faster than it could grow".to_owned(), in_advance)
+            }
             ShortageCause::Unseen => (
                 "a limit inside it was reached, or its need rose between two readings".to_owned(),
                 format!("check the limits that `dmesg` names, or {in_advance}"),

@@ -12,9 +12,7 @@ impl fmt::Display for Moment {
             Ok(time) => write!(
                 f,
                 "{}",
-                jiff::tz::TimeZone::system()
-                    .to_datetime(time)
-                    .strftime("%Y-%m-%d %H:%M:%S")
+                jiff::tz::TimeZone::system().to_datetime(time).strftime("%Y-%m-%d %H:%M:%S")
             ),
             Err(_) => f.write_str(&self.rfc3339()),
         }
@@ -35,9 +33,7 @@ pub fn span(span: Duration) -> String {
 /// The time from `now` to `until` in whole seconds, at least one second.
 pub(super) fn remaining(until: Moment, now: Moment) -> String {
     let seconds = until.since(now).as_millis().div_ceil(1000).max(1);
-    span(Duration::from_secs(
-        u64::try_from(seconds).unwrap_or(u64::MAX),
-    ))
+    span(Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX)))
 }
 
 /// A number of things: `1 VM`, `2 VMs`.

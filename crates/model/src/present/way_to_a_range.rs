@@ -19,11 +19,7 @@ pub fn how_to_begin(vm: impl Display) -> String {
 pub fn range_section(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
     let prepare = needs_preparation(kind, maximums).then(|| "prepare: true".to_owned());
     let limit = |maximum: &Amount| {
-        format!(
-            "{}: {{max: {}}}",
-            maximum.resource().key(),
-            as_written(*maximum)
-        )
+        format!("{}: {{max: {}}}", maximum.resource().key(), as_written(*maximum))
     };
     let keys = Vec::from_iter(prepare.into_iter().chain(maximums.iter().map(limit)));
     format!("vms: {{{vm}: {{{}}}}}", keys.join(", "))
@@ -31,19 +27,10 @@ pub fn range_section(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
 
 /// The command that does the same without the file: `vm-autoscale manage 117 --max-cpu 4 --max-memory 6GiB --prepare`.
 pub fn range_command(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
-    let flag = |maximum: &Amount| {
-        format!(
-            " --max-{} {}",
-            maximum.resource().key(),
-            as_written(*maximum)
-        )
-    };
+    let flag =
+        |maximum: &Amount| format!(" --max-{} {}", maximum.resource().key(), as_written(*maximum));
     let flags: String = maximums.iter().map(flag).collect();
-    let prepare = if needs_preparation(kind, maximums) {
-        " --prepare"
-    } else {
-        ""
-    };
+    let prepare = if needs_preparation(kind, maximums) { " --prepare" } else { "" };
     format!("vm-autoscale manage {vm}{flags}{prepare}")
 }
 

@@ -89,9 +89,7 @@ impl ConfiguredOptions {
 impl ResourceNeed {
     /// Whether a pressure event of this `kind` lasts.
     pub fn has_lasting(&self, kind: PressureKind) -> bool {
-        self.pressure_events
-            .iter()
-            .any(|event| event.kind == kind && event.lasts)
+        self.pressure_events.iter().any(|event| event.kind == kind && event.lasts)
     }
 
     pub fn is_starved(&self) -> bool {
@@ -117,13 +115,8 @@ impl GuestNeed {
         let reversed = |resource| {
             let (done, need) = (self.rightsized?, self.resource(resource));
             let cut = done.resource(resource).filter(|it| it.to < it.from)?;
-            let is_outgrown = need
-                .peak
-                .is_some_and(|peak| is_full(resource, peak, cut.to))
-                || need
-                    .pressure_events
-                    .iter()
-                    .any(|pressure_event| pressure_event.size >= cut.to);
+            let is_outgrown = need.peak.is_some_and(|peak| is_full(resource, peak, cut.to))
+                || need.pressure_events.iter().any(|pressure_event| pressure_event.size >= cut.to);
             let is_reversed = if cut.pending {
                 need.is_starved() || is_outgrown
             } else {
@@ -143,14 +136,11 @@ impl GuestNeed {
             // In a container, the flag also lets `cores` follow the maximum.
             let is_needed = need.grow_to > need.maximum
                 || (self.kind, resource) == (GuestKind::Lxc, Resource::Cpu);
-            need.grow_to
-                .filter(|_| is_needed)
-                .map(|size| resource.amount(size))
+            need.grow_to.filter(|_| is_needed).map(|size| resource.amount(size))
         };
         let maximums = Vec::from_iter(Resource::ALL.into_iter().filter_map(higher));
-        let mut wanting = [&self.cpu, &self.memory]
-            .into_iter()
-            .filter(|need| need.grow_to.is_some());
+        let mut wanting =
+            [&self.cpu, &self.memory].into_iter().filter(|need| need.grow_to.is_some());
         if maximums.is_empty() && wanting.all(|need| need.ceiling_is_pending) {
             return Some(GrowthStep::PowerCycle);
         }

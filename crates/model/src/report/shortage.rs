@@ -70,10 +70,7 @@ impl PressureKind {
 
     /// Whether the agent has refused what the guest needed.
     pub fn is_refusal(self) -> bool {
-        matches!(
-            self,
-            Self::AtLimit | Self::MemoryLimit | Self::NodeMemoryLimit
-        )
+        matches!(self, Self::AtLimit | Self::MemoryLimit | Self::NodeMemoryLimit)
     }
 }
 

@@ -123,10 +123,7 @@ fn a_time_that_is_not_there_is_as_much_later_as_the_clocks_are_put_forward() {
     assert!(open(&backup, "2026-03-29T03:15:00+02:00"));
     assert!(!open(&backup, "2026-03-29T03:45:00+02:00"));
     let gone = window("sun", "02:00", "03:00");
-    assert!(
-        !open(&gone, "2026-03-29T03:00:00+02:00"),
-        "the hour is not there"
-    );
+    assert!(!open(&gone, "2026-03-29T03:00:00+02:00"), "the hour is not there");
 }
 
 #[test]
@@ -150,10 +147,7 @@ fn the_open_windows_override_the_settings_and_the_later_window_wins() {
             ..window("weekdays", "12:00", "13:00")
         },
     ];
-    let own = VmSettings {
-        schedule,
-        ..VmSettings::default()
-    };
+    let own = VmSettings { schedule, ..VmSettings::default() };
     let (zone, noon) = (vienna(), at("2026-11-20T12:30:00+01:00"));
     let now = own.scheduled_at(noon, &zone);
     assert_eq!(now.settings.cpu.min, Some(Cores::whole(2)), "the later one");
@@ -180,10 +174,7 @@ fn the_week_goes_by_the_clock_on_the_wall_also_where_it_is_changed() {
     // twice.
     assert_eq!(second("2026-03-29T00:59:59Z"), 6 * day + 2 * 3600 - 1);
     assert_eq!(second("2026-03-29T01:00:00Z"), 6 * day + 3 * 3600);
-    assert_eq!(
-        second("2026-10-25T00:30:00Z"),
-        second("2026-10-25T01:30:00Z")
-    );
+    assert_eq!(second("2026-10-25T00:30:00Z"), second("2026-10-25T01:30:00Z"));
 }
 
 prop_compose! {

@@ -35,10 +35,6 @@ impl Damping {
         tolerance: Percent::whole(0),
         up: Duration::ZERO,
         down: Duration::from_secs(300),
-        rate: Rate {
-            up: None,
-            down: None,
-            period: Duration::from_secs(60),
-        },
+        rate: Rate { up: None, down: None, period: Duration::from_secs(60) },
     };
 }

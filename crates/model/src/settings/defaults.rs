@@ -36,10 +36,7 @@ impl Default for Settings {
                 memory_overcommit: MemoryOvercommit::Auto,
                 failover_fit: FailoverFit::Ha,
             },
-            history: HistoryLimits {
-                max_size: Mib(512),
-                all_guests: true,
-            },
+            history: HistoryLimits { max_size: Mib(512), all_guests: true },
             metrics: MetricsSettings::default(),
             ledger: LedgerSettings::default(),
             hooks: BTreeMap::new(),
@@ -88,10 +85,7 @@ impl Default for VmSettings {
             prepare: false,
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),
-            cooldown: Cooldown {
-                up: Duration::from_secs(1),
-                down: Duration::from_secs(300),
-            },
+            cooldown: Cooldown { up: Duration::from_secs(1), down: Duration::from_secs(300) },
             changes: Caps::default(),
             budget: Budgets::default(),
             allow: Allow::default(),

@@ -62,10 +62,7 @@ impl VmSettings {
         let is_other = |policy| policy != PolicyKind::Adaptive;
         self.has_range_below(resource, configured)
             || is_other(self.policy)
-            || self
-                .schedule
-                .iter()
-                .any(|window| window.sets.policy.is_some_and(is_other))
+            || self.schedule.iter().any(|window| window.sets.policy.is_some_and(is_other))
     }
 
     fn has_range_below(&self, resource: Resource, configured: &ConfiguredOptions) -> bool {
@@ -74,18 +71,14 @@ impl VmSettings {
         }
         let own = self.for_guest(configured);
         let plain = configured.unprepared();
-        let in_windows = own
-            .schedule
-            .iter()
-            .map(|window| (window.sets.cpu_min, window.sets.memory_min));
+        let in_windows =
+            own.schedule.iter().map(|window| (window.sets.cpu_min, window.sets.memory_min));
         let is_below = |(cpu, memory): (Option<Cores>, Option<Mib>)| match resource {
             Resource::Cpu => cpu.is_some_and(|min| plain.cpu_size().is_none_or(|size| min < size)),
             Resource::Memory => memory.is_some_and(|min| min < plain.most_memory()),
         };
         own.maximum(resource, configured).is_some()
-            && in_windows
-                .chain([(own.cpu.min, own.memory.min)])
-                .any(is_below)
+            && in_windows.chain([(own.cpu.min, own.memory.min)]).any(is_below)
     }
 
     /// Whether a minimum is set for any resource, also in a window of the schedule.

@@ -112,9 +112,7 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
     let pressure_events = |resource: Resource| {
         let need = guest.resource(resource);
         let counts = move |pressure_event: &&PressureEvent| {
-            let is_same_size = need
-                .has
-                .is_some_and(|has| has <= pressure_event.size * SAME_SIZE);
+            let is_same_size = need.has.is_some_and(|has| has <= pressure_event.size * SAME_SIZE);
             // The other events make a managed guest grow.
             let is_unmet = if guest.managed {
                 pressure_event.kind == PressureKind::OomKill || pressure_event.kind.is_refusal()
@@ -149,10 +147,7 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
         guest: named(guest),
         resources,
         pressure_event: all().map(|pressure_event| pressure_event.kind).min(),
-        until: all()
-            .map(|pressure_event| pressure_event.last)
-            .max()
-            .filter(|_| !lasts),
+        until: all().map(|pressure_event| pressure_event.last).max().filter(|_| !lasts),
         next,
     })
 }
@@ -173,10 +168,9 @@ fn spare(guest: &GuestNeed) -> SpareMemory {
                 freed_mib: guest.freed_mib,
             }],
         },
-        _ if need.no_advice == Some(NoAdvice::TooEarly) => SpareMemory {
-            provisional_mib: guest.freed_mib,
-            ..SpareMemory::default()
-        },
+        _ if need.no_advice == Some(NoAdvice::TooEarly) => {
+            SpareMemory { provisional_mib: guest.freed_mib, ..SpareMemory::default() }
+        }
         _ => SpareMemory::default(),
     }
 }

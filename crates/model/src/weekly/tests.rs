@@ -17,11 +17,8 @@ fn id(vm: u32) -> VmId {
 
 /// A VM of 4 GiB that fits, after `change`.
 fn guest(vm: u32, change: impl FnOnce(&mut ResourceNeed)) -> GuestNeed {
-    let mut memory = ResourceNeed {
-        verdict: SizeVerdict::Fits,
-        has: Some(4096.0),
-        ..ResourceNeed::default()
-    };
+    let mut memory =
+        ResourceNeed { verdict: SizeVerdict::Fits, has: Some(4096.0), ..ResourceNeed::default() };
     change(&mut memory);
     let guest = json!({
         "vmid": vm, "kind": GuestKind::Qemu, "name": "web", "node": "pve1", "pool": Value::Null, "tags": [],
@@ -57,10 +54,7 @@ fn a_guest_is_newly_starved_once_and_on_one_node() {
     assert_eq!(described(&week), [102]);
     assert_eq!(week.still_starved, [id(101)]);
     assert_eq!(now_starved, [id(101), id(102)].into());
-    assert_eq!(
-        week.newly_starved[0].next,
-        "vm-autoscale manage 102 --max-memory 6GiB --prepare"
-    );
+    assert_eq!(week.newly_starved[0].next, "vm-autoscale manage 102 --max-memory 6GiB --prepare");
 }
 
 #[test]
@@ -75,11 +69,7 @@ fn a_shortage_that_is_over_counts_for_a_week_unless_the_guest_has_grown() {
             }];
         })
     };
-    let guests = vec![
-        killed(101, 3, 3900.0),
-        killed(102, 8, 4096.0),
-        killed(103, 3, 2048.0),
-    ];
+    let guests = vec![killed(101, 3, 3900.0), killed(102, 8, 4096.0), killed(103, 3, 2048.0)];
     let (week, now_starved) = Week::join(NOW, vec![part("pve1", guests, &[])], &BTreeSet::new());
     assert_eq!(described(&week), [101]);
     assert_eq!(week.newly_starved[0].until, Some(NOW - DAY * 3));
@@ -96,10 +86,7 @@ fn only_advised_sizes_count_as_memory_to_free() {
     ];
     let memory = part("pve1", guests, &[]).memory;
     assert_eq!((memory.guests, memory.excess_mib), (1, Mib(3072)));
-    assert_eq!(
-        (memory.freed_mib, memory.provisional_mib),
-        (Mib(1024), Mib(1024))
-    );
+    assert_eq!((memory.freed_mib, memory.provisional_mib), (Mib(1024), Mib(1024)));
 }
 
 #[test]
@@ -118,12 +105,7 @@ fn only_scale_ups_for_a_need_that_took_effect_in_this_week_count() {
         Event {
             at,
             node: "pve1".parse().unwrap(),
-            vm: Some(VmRef {
-                id: id(101),
-                name,
-                tags: Vec::new(),
-                kind: GuestKind::Qemu,
-            }),
+            vm: Some(VmRef { id: id(101), name, tags: Vec::new(), kind: GuestKind::Qemu }),
             kind: EventKind::Changed(Box::new(ChangeResult {
                 change,
                 outcome,
@@ -147,10 +129,7 @@ fn only_scale_ups_for_a_need_that_took_effect_in_this_week_count() {
     ];
     let scale_ups = Week::join(NOW, parts, &BTreeSet::new()).0.scale_ups;
     assert_eq!((scale_ups.count, scale_ups.vmids.len()), (2, 1));
-    assert_eq!(
-        (scale_ups.most[0].count, &scale_ups.most[0].up_to),
-        (2, &vec![cores(6)])
-    );
+    assert_eq!((scale_ups.most[0].count, &scale_ups.most[0].up_to), (2, &vec![cores(6)]));
 }
 
 #[test]
@@ -177,8 +156,5 @@ fn a_list_that_leaves_guests_out_says_so() {
         Vec::from_iter(sections.into_iter().flat_map(|section| section.notes))
     };
     assert!(notes(5).is_empty());
-    assert_eq!(
-        notes(8),
-        ["The list shows the 5 of 8 guests that free the most."]
-    );
+    assert_eq!(notes(8), ["The list shows the 5 of 8 guests that free the most."]);
 }

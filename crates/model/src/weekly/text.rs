@@ -112,10 +112,7 @@ impl Week {
         };
         let [from, to] = [self.from, self.from + super::WEEK]
             .map(|at| zone.date(at).map_or(String::new(), |day| day.to_string()));
-        format!(
-            "{} on {nodes}, {from} to {to}",
-            counted(self.guests, "guest")
-        )
+        format!("{} on {nodes}, {from} to {to}", counted(self.guests, "guest"))
     }
 
     /// The summary in a few lines, each with its next command.
@@ -134,10 +131,7 @@ impl Week {
         let others = self.new_count() - named + self.still_starved.len();
         if others > 0 {
             let which = if named > 0 { "more" } else { "still" };
-            lines.push(format!(
-                "{others} {which} starved: {}",
-                self.command("report")
-            ));
+            lines.push(format!("{others} {which} starved: {}", self.command("report")));
         }
         if self.memory.guests > 0 {
             let (lead, command) = (self.memory_lead(), self.command("rightsize --all"));
@@ -145,11 +139,7 @@ impl Week {
         }
         if let Some(grown) = self.scale_ups.most.first() {
             let lead = self.scale_up_lead();
-            lines.push(format!(
-                "{}: {}",
-                lead.trim_end_matches('.'),
-                history(grown)
-            ));
+            lines.push(format!("{}: {}", lead.trim_end_matches('.'), history(grown)));
         }
         if let Some(failover) = &self.failover {
             lines.push(match worst(failover) {
@@ -211,11 +201,7 @@ impl Week {
                 .map(|pressure_event| format!(" ({})", pressure_words(pressure_event)));
             WeekRow {
                 name: self.name(&starved.guest),
-                text: format!(
-                    "{}{day}{}",
-                    starved.lack(),
-                    pressure_event.unwrap_or_default()
-                ),
+                text: format!("{}{day}{}", starved.lack(), pressure_event.unwrap_or_default()),
                 command: Some(starved.next.clone()),
             }
         };
@@ -242,10 +228,8 @@ impl Week {
 
     fn memory_lead(&self) -> String {
         let memory = &self.memory;
-        let (guests, excess) = (
-            counted(memory.guests, "oversized guest"),
-            rounded(memory.excess_mib),
-        );
+        let (guests, excess) =
+            (counted(memory.guests, "oversized guest"), rounded(memory.excess_mib));
         match memory.freed_mib {
             _ if memory.guests == 0 => "No smaller size is recommended.".to_owned(),
             Mib::ZERO => format!(
@@ -384,10 +368,7 @@ fn pressure_words(pressure_event: PressureKind) -> &'static str {
 
 /// The worst of the answers that matter.
 fn worst(failover: &Failover) -> FailoverAnswer {
-    failover
-        .worst()
-        .map(|(_, it)| it.answer)
-        .unwrap_or_default()
+    failover.worst().map(|(_, it)| it.answer).unwrap_or_default()
 }
 
 fn history(grown: &GrownGuest) -> String {

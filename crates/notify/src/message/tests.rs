@@ -20,16 +20,9 @@ fn zone() -> TimeZone {
 
 fn batch(events: Vec<Event>) -> Batch {
     let items = events.into_iter().zip(7..);
-    let items = items.map(|(event, id)| Item {
-        id,
-        event: shared(event),
-        more: 0,
-        important: true,
-    });
-    Batch {
-        items: items.collect(),
-        ..Batch::default()
-    }
+    let items =
+        items.map(|(event, id)| Item { id, event: shared(event), more: 0, important: true });
+    Batch { items: items.collect(), ..Batch::default() }
 }
 
 fn compose(batch: &Batch) -> Message {
@@ -170,10 +163,8 @@ fn digest() -> Batch {
 
 #[test]
 fn the_message_of_each_event() {
-    let all: Vec<String> = each_kind()
-        .into_iter()
-        .map(|event| shown(&compose(&batch(vec![event]))))
-        .collect();
+    let all: Vec<String> =
+        each_kind().into_iter().map(|event| shown(&compose(&batch(vec![event])))).collect();
     insta::assert_snapshot!("each_event", all.join("\n――――――――\n\n"));
 }
 
@@ -199,10 +190,7 @@ fn the_test_message() {
 
 #[test]
 fn the_html_of_one_event_and_of_a_digest() {
-    insta::assert_snapshot!(
-        "event.html",
-        compose(&batch(vec![each_kind().swap_remove(2)])).html
-    );
+    insta::assert_snapshot!("event.html", compose(&batch(vec![each_kind().swap_remove(2)])).html);
     let mut small = each_kind();
     small.truncate(8);
     insta::assert_snapshot!("digest.html", compose(&batch(small)).html);
@@ -220,18 +208,10 @@ fn names_and_error_texts_cannot_add_headers_or_markup() {
     let mut event = refused(101, &hostile.repeat(20_000));
     event.vm = Some(vm(101, hostile));
     let message = compose(&batch(vec![event]));
-    assert!(
-        !message.subject.contains(['\r', '\n', '\x1b', '\u{202e}']),
-        "{}",
-        message.subject
-    );
+    assert!(!message.subject.contains(['\r', '\n', '\x1b', '\u{202e}']), "{}", message.subject);
     assert!(message.subject.chars().count() <= SUBJECT);
     assert!(message.text.len() < 4_000, "{} bytes", message.text.len());
-    assert!(
-        !message.text.lines().any(|line| line.starts_with("Bcc:")),
-        "{}",
-        message.text
-    );
+    assert!(!message.text.lines().any(|line| line.starts_with("Bcc:")), "{}", message.text);
     assert!(!message.html.contains("<script>"), "{}", message.html);
     assert!(!message.html.contains("49") && !message.text.contains("49"));
 }
@@ -249,23 +229,12 @@ fn a_template_of_the_admin_replaces_the_text_and_is_escaped_in_html() {
         message.text,
         "VM 101 (web): vCPUs 1 → 4: needs 3.6 cores; applied in 1.2 s <b>info</b>"
     );
-    assert!(
-        message.html.contains("&lt;b&gt;info&lt;&#x2f;b&gt;"),
-        "{}",
-        message.html
-    );
+    assert!(message.html.contains("&lt;b&gt;info&lt;&#x2f;b&gt;"), "{}", message.html);
 }
 
 #[test]
 fn the_subject_of_a_rise_has_its_first_and_its_last_size() {
-    let step = |from, to| {
-        memory(
-            Method::VirtioMem,
-            Mib::gib(from),
-            Mib::gib(to),
-            Outcome::Applied,
-        )
-    };
+    let step = |from, to| memory(Method::VirtioMem, Mib::gib(from), Mib::gib(to), Outcome::Applied);
     let steps = vec![step(4, 5), vcpus(4, Some(4), Outcome::Applied), step(5, 7)];
     assert_eq!(
         compose(&batch(steps)).subject,
@@ -292,17 +261,11 @@ fn a_preparation_names_its_power_cycle_also_in_a_digest() {
     };
     let prepared = event(Some(vm(101, "web")), EventKind::Command(Box::new(record)));
     let single = compose(&batch(vec![prepared.clone()]));
-    assert_eq!(
-        single.subject,
-        "[pve1] VM 101 (web): waits for a power cycle"
-    );
+    assert_eq!(single.subject, "[pve1] VM 101 (web): waits for a power cycle");
     assert!(single.text.contains("What you can do: run `qm reboot 101`"));
     let warning = degraded("quorum", &("cause ".repeat(30) + "remedy"));
     let digest = compose(&batch(vec![prepared, warning]));
     for text in [digest.text, digest.html] {
-        assert!(
-            text.contains("qm reboot 101") && text.contains("remedy"),
-            "{text}"
-        );
+        assert!(text.contains("qm reboot 101") && text.contains("remedy"), "{text}");
     }
 }

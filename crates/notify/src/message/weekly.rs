@@ -57,17 +57,8 @@ impl Message {
 
 fn section_text(section: &WeekSection) -> String {
     let mut lines = vec![section.title.to_uppercase(), section.lead.clone()];
-    for WeekRow {
-        name,
-        text,
-        command,
-    } in &section.rows
-    {
-        lines.push(if name.is_empty() {
-            format!("- {text}")
-        } else {
-            format!("- {name}: {text}")
-        });
+    for WeekRow { name, text, command } in &section.rows {
+        lines.push(if name.is_empty() { format!("- {text}") } else { format!("- {name}: {text}") });
         lines.extend(command.iter().map(|command| format!("    {command}")));
     }
     lines.extend(section.notes.iter().cloned());

@@ -109,11 +109,7 @@ fn a_truncated_file_loses_its_last_line_only() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("phone.jsonl"), &bytes[..cut]).unwrap();
         let whole = bytes[..cut].iter().filter(|&&byte| byte == b'\n').count();
-        assert_eq!(
-            remaining_entries(dir.path()),
-            [101, 102][..whole],
-            "cut at {cut}"
-        );
+        assert_eq!(remaining_entries(dir.path()), [101, 102][..whole], "cut at {cut}");
         assert!(!dir.path().join("phone.jsonl.damaged").exists());
     }
 }

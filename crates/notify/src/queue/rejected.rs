@@ -27,18 +27,14 @@ pub(super) struct Rejected {
 impl Queue {
     /// The keys in `waiting` of the events from which the next message is made.
     pub(super) fn next_places(&self, now: Instant) -> Vec<(Severity, u64)> {
-        let (behind, ahead): (Vec<_>, Vec<_>) = self
-            .ready(now)
-            .partition(|(_, id)| self.rejected.undecided.contains(id));
+        let (behind, ahead): (Vec<_>, Vec<_>) =
+            self.ready(now).partition(|(_, id)| self.rejected.undecided.contains(id));
         if ahead.is_empty() { behind } else { ahead }
     }
 
     /// Lets a later message go first, if the server keeps rejecting the present one.
     pub(super) fn step_aside(&mut self, now: Instant) {
-        let Rejected {
-            undecided,
-            at_fault,
-        } = &self.rejected;
+        let Rejected { undecided, at_fault } = &self.rejected;
         // After the first message, one rejection is enough: otherwise each would take hours with the long pauses.
         let enough = if undecided.is_empty() { REJECTIONS } else { 1 };
         let has_other = self.ready(now).any(|(_, id)| !undecided.contains(&id));

@@ -50,8 +50,7 @@ impl Queue {
     /// The keys in `waiting` of the events that wait for no rise.
     pub(super) fn ready(&self, now: Instant) -> impl Iterator<Item = (Severity, u64)> {
         let all = self.waiting.iter();
-        all.filter(move |(_, item)| self.held_until(item, now).is_none())
-            .map(|(place, _)| *place)
+        all.filter(move |(_, item)| self.held_until(item, now).is_none()).map(|(place, _)| *place)
     }
 
     /// Those of `places` that make one message with the first of them.

@@ -26,12 +26,7 @@ impl Harness {
     fn new(rules: Rules) -> Self {
         let now = Instant::now();
         Self {
-            queue: Queue::new(
-                rules,
-                StoredQueue::default(),
-                now,
-                fastrand::Rng::with_seed(7),
-            ),
+            queue: Queue::new(rules, StoredQueue::default(), now, fastrand::Rng::with_seed(7)),
             now,
             next_id: 1,
         }
@@ -173,11 +168,7 @@ fn each_size_that_a_vm_reaches_is_sent() {
     for to in [2, 3, 4] {
         harness.push(vcpus(to, Some(to), Outcome::Applied));
     }
-    let sent: usize = harness
-        .deliver_all()
-        .iter()
-        .map(|(_, batch)| batch.items.len())
-        .sum();
+    let sent: usize = harness.deliver_all().iter().map(|(_, batch)| batch.items.len()).sum();
     assert_eq!(sent, 3);
 }
 
@@ -236,10 +227,7 @@ fn above_the_rate_limit_events_are_sent_as_a_digest() {
 #[test]
 fn a_channel_that_got_a_problem_also_gets_its_recovery_at_any_severity() {
     let only_warnings = Rules {
-        route: Route {
-            severities: BTreeSet::from([Warning]),
-            ..Route::default()
-        },
+        route: Route { severities: BTreeSet::from([Warning]), ..Route::default() },
         ..rules()
     };
     let mut harness = Harness::new(only_warnings);
@@ -266,10 +254,7 @@ fn a_problem_that_returns_after_its_end_is_news_at_once() {
 
 #[test]
 fn a_stopping_agent_sends_all_events_at_once() {
-    let mut harness = Harness::new(Rules {
-        max_per_hour: 1,
-        ..rules()
-    });
+    let mut harness = Harness::new(Rules { max_per_hour: 1, ..rules() });
     for n in 0..5 {
         harness.push(refused(100 + n, "no"));
     }
@@ -324,9 +309,7 @@ fn every_event_is_accounted_for_exactly_once() {
                         0 => SendResult::Delivered,
                         1 => timed_out(),
                         2 => SendResult::refused("answered 401"),
-                        _ => SendResult::Rejected {
-                            why: "answered 400".to_owned(),
-                        },
+                        _ => SendResult::Rejected { why: "answered 400".to_owned() },
                     };
                     attempt(&mut harness, &answer);
                 }
@@ -336,12 +319,7 @@ fn every_event_is_accounted_for_exactly_once() {
             attempt(&mut harness, &SendResult::Delivered);
             harness.later(Duration::from_secs(3600));
         }
-        repeated += harness
-            .queue
-            .sent
-            .values()
-            .map(|sent| sent.more)
-            .sum::<u32>();
+        repeated += harness.queue.sent.values().map(|sent| sent.more).sum::<u32>();
         let accounted = done.len() as u64 + u64::from(repeated);
         assert_eq!(accounted, harness.next_id - 1, "seed {seed}");
         let once: BTreeSet<u64> = done.iter().copied().collect();

@@ -22,11 +22,7 @@ const NAME: &str = "notify";
 #[serde(rename_all = "snake_case")]
 enum Line {
     /// An event, and the channels that must deliver it.
-    Told {
-        id: u64,
-        channels: BTreeSet<String>,
-        event: Arc<Event>,
-    },
+    Told { id: u64, channels: BTreeSet<String>, event: Arc<Event> },
     /// A channel began to send these events as one message.
     Trying { channel: String, ids: Vec<u64> },
     /// A channel is done with these events.
@@ -71,11 +67,7 @@ fn queues(lines: impl Iterator<Item = Line>) -> BTreeMap<String, StoredQueue> {
     let mut queues = BTreeMap::<String, StoredQueue>::new();
     for line in lines {
         match line {
-            Line::Told {
-                id,
-                channels,
-                event,
-            } => {
+            Line::Told { id, channels, event } => {
                 for channel in channels {
                     let queue = queues.entry(channel).or_default();
                     queue.open.extend(problems(&event));
@@ -170,10 +162,7 @@ mod tests {
             convert(dir.path());
             convert(dir.path());
             let (_, mail) = Spool::open(dir.path(), "mail");
-            assert_eq!(
-                (ids(&mail.sending), ids(&mail.waiting)),
-                (vec![102], vec![103])
-            );
+            assert_eq!((ids(&mail.sending), ids(&mail.waiting)), (vec![102], vec![103]));
             assert!(mail.open.contains(&Problem::Quorum) && mail.open.len() == 4);
             let (_, notify) = Spool::open(dir.path(), "notify");
             assert_eq!(ids(&notify.waiting), [101, 102, 103]);

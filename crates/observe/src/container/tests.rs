@@ -27,20 +27,14 @@ fn pressure_events(change: impl FnOnce(&mut ContainerMemory)) -> ContainerPressu
         watched.squeezed.is_some(),
         pressure_events.under_pressure || pressure_events.at_limit
     );
-    assert_eq!(
-        watched.under_pressure.is_some(),
-        pressure_events.under_pressure
-    );
+    assert_eq!(watched.under_pressure.is_some(), pressure_events.under_pressure);
     pressure_events
 }
 
 #[test]
 fn a_stall_at_the_limit_is_shortage_and_a_reread_or_a_hit_limit_only_stops_a_shrink() {
     assert_eq!(pressure_events(|_| {}), ContainerPressure::default());
-    assert_eq!(
-        pressure_events(|m| m.refaults += 500),
-        ContainerPressure::default()
-    );
+    assert_eq!(pressure_events(|m| m.refaults += 500), ContainerPressure::default());
     let reread = pressure_events(|m| m.refaults += 5000);
     assert!(reread.at_limit && !reread.under_pressure);
     assert!(pressure_events(|m| m.stalled = Duration::from_millis(100)).under_pressure);
@@ -138,10 +132,7 @@ impl Container {
         self.write("memory.current", "377487360\n");
         self.write("memory.high", "max\n");
         self.write("memory.max", "1073741824\n");
-        self.write(
-            "memory.events.local",
-            &format!("high 0\nmax 0\noom {kills}\n"),
-        );
+        self.write("memory.events.local", &format!("high 0\nmax 0\noom {kills}\n"));
     }
 
     /// The view of the container one second later.
@@ -158,16 +149,10 @@ impl Container {
     /// Reads the container one second later. No decision gets the report yet.
     fn read(&mut self) {
         self.point.at += Duration::from_secs(1);
-        let host = HostSize {
-            alarm: Arc::default(),
-            cpus: 8,
-            memory: Mib::gib(64),
-        };
+        let host = HostSize { alarm: Arc::default(), cpus: 8, memory: Mib::gib(64) };
         let (layout, config) = (self.layout(), Arc::clone(&self.config));
         let guest = (self.vm, &"pve1".parse().unwrap());
-        let report = self
-            .watched
-            .report(&layout, self.point, guest, config, &host);
+        let report = self.watched.report(&layout, self.point, guest, config, &host);
         self.undelivered.add_report(self.vm, report);
     }
 }
@@ -190,9 +175,7 @@ fn a_kill_that_a_sample_has_seen_reaches_the_next_decision_once() {
     container.run(1);
     container.point.at += Duration::from_secs(1);
     let layout = container.layout();
-    container
-        .watched
-        .sample(&layout, container.vm, container.point);
+    container.watched.sample(&layout, container.vm, container.point);
     for is_reported in [true, false] {
         let need = container.view().memory.need;
         assert_eq!(need.value().unwrap().out_of_memory, is_reported);
@@ -210,10 +193,7 @@ fn the_kill_and_the_burst_of_a_late_reading_reach_the_next_decision_once() {
     let view = container.view();
     assert!(view.memory.need.value().unwrap().out_of_memory);
     let usage = view.cpu.usage.value().unwrap();
-    assert_eq!(
-        (usage.samples[0].mean, usage.mean),
-        (Cores::whole(4), Cores::whole(2))
-    );
+    assert_eq!((usage.samples[0].mean, usage.mean), (Cores::whole(4), Cores::whole(2)));
     assert!(!container.view().memory.need.value().unwrap().out_of_memory);
 }
 
@@ -228,10 +208,7 @@ fn a_kill_outlasts_a_reading_without_a_need() {
         container.write(file, damaged);
         assert_eq!(container.view().memory.need.value(), None);
         container.run(1);
-        assert!(
-            container.view().memory.need.value().unwrap().out_of_memory,
-            "{file}"
-        );
+        assert!(container.view().memory.need.value().unwrap().out_of_memory, "{file}");
     }
 }
 

@@ -41,10 +41,7 @@ fn after_on(system: GuestSystem, change: impl FnOnce(&mut GuestStats)) -> Memory
 #[test]
 fn page_cache_is_not_need_and_a_calm_guest_has_no_shortage() {
     let calm = after(|_| {});
-    assert_eq!(
-        (calm.need, calm.pressure, calm.out_of_memory),
-        (Mib(3096), false, false)
-    );
+    assert_eq!((calm.need, calm.pressure, calm.out_of_memory), (Mib(3096), false, false));
 }
 
 #[test]
@@ -54,12 +51,8 @@ fn fetches_within_one_second_have_their_own_times_and_report_a_kill_once() {
     need(given, &stats(0), NOW, &mut tracker);
     let seen = [1100, 1100, 1200].map(|millis| {
         let at = NOW + Duration::from_millis(millis);
-        let stats = GuestStats {
-            fetched: Some(at),
-            oom_kills: Some(1),
-            alloc_stalls: Some(1),
-            ..stats(1)
-        };
+        let stats =
+            GuestStats { fetched: Some(at), oom_kills: Some(1), alloc_stalls: Some(1), ..stats(1) };
         let reading = need(given, &stats, at, &mut tracker);
         assert_eq!(reading.age(at), Some(Duration::ZERO));
         reading.value().unwrap().out_of_memory
@@ -69,19 +62,11 @@ fn fetches_within_one_second_have_their_own_times_and_report_a_kill_once() {
 
 /// The statistics at second `at` of a guest with 500 MiB in use, and with 100 MiB that its kernel does not count.
 fn reported(at: u64, given: u64) -> GuestStats {
-    GuestStats {
-        total: Some(Mib(given - 100)),
-        available: Some(Mib(given - 600)),
-        ..stats(at)
-    }
+    GuestStats { total: Some(Mib(given - 100)), available: Some(Mib(given - 600)), ..stats(at) }
 }
 
 fn need_at(tracker: &mut StatsTracker, second: u64, has: u64, reported: &GuestStats) -> Mib {
-    let memory = MemorySize {
-        virtio_mem: None,
-        base: Mib(2048),
-        plugged: Mib::ZERO,
-    };
+    let memory = MemorySize { virtio_mem: None, base: Mib(2048), plugged: Mib::ZERO };
     let now = NOW + Duration::from_secs(second);
     let seen = need((Mib(has), Some(memory)), reported, now, tracker);
     seen.value().unwrap().need
@@ -96,11 +81,7 @@ fn a_shrink_just_after_the_start_of_the_agent_does_not_change_the_need() {
         (3, 1024, reported(2, 1216)),
         (6, 1024, reported(6, 1024)),
     ] {
-        assert_eq!(
-            need_at(&mut tracker, second, has, &stats),
-            Mib(600),
-            "at {second} s"
-        );
+        assert_eq!(need_at(&mut tracker, second, has, &stats), Mib(600), "at {second} s");
     }
 }
 
@@ -111,11 +92,7 @@ fn with_dimms(
     plugged: u64,
     reported: &GuestStats,
 ) -> (Option<Mib>, Option<Mib>) {
-    let memory = MemorySize {
-        virtio_mem: None,
-        base: Mib(1024),
-        plugged: Mib(plugged),
-    };
+    let memory = MemorySize { virtio_mem: None, base: Mib(1024), plugged: Mib(plugged) };
     let now = NOW + Duration::from_secs(second);
     let seen = need((memory.total(), Some(memory)), reported, now, tracker);
     (seen.value().map(|need| need.need), tracker.offline(memory))
@@ -152,10 +129,7 @@ fn an_agent_that_was_restarted_finds_the_dimms_that_are_offline() {
 fn of_a_guest_that_does_not_report_its_total_the_dimms_stay_unknown() {
     let mut tracker = StatsTracker::default();
     for second in [0, 2, 4] {
-        let silent = GuestStats {
-            total: None,
-            ..reported(second, 1536)
-        };
+        let silent = GuestStats { total: None, ..reported(second, 1536) };
         let (need, offline) = with_dimms(&mut tracker, second, 512, &silent);
         assert_eq!((need, offline), (Some(Mib(600)), None));
     }
@@ -176,11 +150,7 @@ fn statistics_from_before_a_balloon_moved_are_not_held_against_its_new_size() {
 
 #[test]
 fn a_first_total_above_the_balloon_gives_no_need_until_newer_statistics_explain_it() {
-    let memory = MemorySize {
-        virtio_mem: None,
-        base: Mib(2048),
-        plugged: Mib::ZERO,
-    };
+    let memory = MemorySize { virtio_mem: None, base: Mib(2048), plugged: Mib::ZERO };
     // The balloon of Linux has just moved, or the guest is a Windows with another `ostype`.
     for (first, next) in [
         (reported(0, 2048), reported(2, 1024)),
@@ -196,11 +166,7 @@ fn a_first_total_above_the_balloon_gives_no_need_until_newer_statistics_explain_
 
 /// The statistics of Windows with the stamp `at`. The balloon lowers only the available memory.
 fn of_windows(at: u64, total: u64, available: u64) -> GuestStats {
-    GuestStats {
-        total: Some(Mib(total)),
-        available: Some(Mib(available)),
-        ..stats(at)
-    }
+    GuestStats { total: Some(Mib(total)), available: Some(Mib(available)), ..stats(at) }
 }
 
 #[test]
@@ -244,11 +210,8 @@ fn the_balloon_of_a_deflating_guest_is_no_need_and_a_deflation_is_not_available(
         (5, 2304, 4, 0, 1765),
         (6, 2304, 6, 539, 1765),
     ] {
-        let stats = GuestStats {
-            total: Some(Mib(2922)),
-            available: Some(Mib(available)),
-            ..stats(stamp)
-        };
+        let stats =
+            GuestStats { total: Some(Mib(2922)), available: Some(Mib(available)), ..stats(stamp) };
         let now = NOW + Duration::from_secs(second);
         let seen = need((Mib(has), None), &stats, now, &mut tracker);
         let seen = seen.value().unwrap();
@@ -261,19 +224,10 @@ fn the_balloon_of_a_deflating_guest_is_no_need_and_a_deflation_is_not_available(
 fn a_dimm_that_windows_does_not_use_is_found_beside_a_balloon() {
     let mut tracker = StatsTracker::new(GuestSystem::Windows);
     let mut seen = |second, plugged, total, available| {
-        let memory = MemorySize {
-            virtio_mem: None,
-            base: Mib(2048),
-            plugged: Mib(plugged),
-        };
+        let memory = MemorySize { virtio_mem: None, base: Mib(2048), plugged: Mib(plugged) };
         let given = (Mib(1024 + plugged), Some(memory));
         let now = NOW + Duration::from_secs(second);
-        let seen = need(
-            given,
-            &of_windows(second, total, available),
-            now,
-            &mut tracker,
-        );
+        let seen = need(given, &of_windows(second, total, available), now, &mut tracker);
         assert_eq!(seen.value().unwrap().need, Mib(600), "at {second} s");
         tracker.offline(memory)
     };
@@ -297,10 +251,7 @@ fn pressure_with(
         stats.available = Some(Mib(available));
         count(&mut stats, 300 * second);
         let now = NOW + Duration::from_secs(second);
-        need((Mib(4096), None), &stats, now, &mut tracker)
-            .value()
-            .unwrap()
-            .pressure
+        need((Mib(4096), None), &stats, now, &mut tracker).value().unwrap().pressure
     };
     at(0);
     [2, 4, 6].map(at)
@@ -312,10 +263,7 @@ fn windows_is_under_pressure_when_it_writes_pages_out_and_not_when_it_reads_file
         |s: &mut GuestStats, pages| (s.swap_in, s.major_faults) = (Some(pages * PAGE), Some(pages));
     assert_eq!(pressure_with(GuestSystem::Windows, 300, reads), [false; 3]);
     let writes = |s: &mut GuestStats, pages| s.swap_out = Some(pages * PAGE);
-    assert_eq!(
-        pressure_with(GuestSystem::Windows, 300, writes),
-        [false, false, true]
-    );
+    assert_eq!(pressure_with(GuestSystem::Windows, 300, writes), [false, false, true]);
 }
 
 #[test]
@@ -326,10 +274,7 @@ fn each_counter_shows_pressure_as_a_lasting_rate_with_little_available_memory() 
         |s, pages| (s.direct_reclaims, s.alloc_stalls) = (Some(pages * PAGE), Some(pages / 32)),
     ];
     for count in counters {
-        assert_eq!(
-            pressure_with(GuestSystem::Linux, 300, count),
-            [false, false, true]
-        );
+        assert_eq!(pressure_with(GuestSystem::Linux, 300, count), [false, false, true]);
         assert_eq!(pressure_with(GuestSystem::Linux, 3000, count), [false; 3]);
     }
 }
@@ -339,11 +284,7 @@ fn kills_from_before_the_first_statistics_are_counted_and_are_no_present_shortag
     for (stalls, counted) in [(Some(40), 2), (None, 2), (Some(0), 0)] {
         let (mut tracker, mut first) = (StatsTracker::default(), stats(0));
         (first.oom_kills, first.alloc_stalls) = (Some(2), stalls);
-        assert!(
-            !tracker
-                .pressure_events(NOW, &first, Mib(4096))
-                .out_of_memory
-        );
+        assert!(!tracker.pressure_events(NOW, &first, Mib(4096)).out_of_memory);
         assert_eq!(tracker.kills(), Some(counted));
     }
 }
@@ -374,10 +315,7 @@ fn a_kill_at_the_limit_of_a_control_group_in_the_guest_is_no_shortage() {
         (stats.oom_kills, stats.alloc_stalls) = (Some(kills), Some(stalls));
         let pressure_events =
             tracker.pressure_events(stats.last_update.unwrap(), &stats, Mib(4096));
-        assert_eq!(
-            pressure_events.out_of_memory, is_shortage,
-            "{kills}, {stalls}"
-        );
+        assert_eq!(pressure_events.out_of_memory, is_shortage, "{kills}, {stalls}");
     }
     assert_eq!(tracker.kills(), Some(3));
 }
@@ -402,11 +340,7 @@ fn a_crash_kernel_is_no_offline_dimm() {
 
 #[test]
 fn a_scale_up_right_after_the_first_reading_is_no_need() {
-    let before = GuestStats {
-        total: Some(Mib(900)),
-        available: Some(Mib(100)),
-        ..stats(0)
-    };
+    let before = GuestStats { total: Some(Mib(900)), available: Some(Mib(100)), ..stats(0) };
     let mut tracker = StatsTracker::default();
     assert_eq!(need_at(&mut tracker, 0, 1024, &before), Mib(924));
     assert_eq!(need_at(&mut tracker, 1, 2048, &before), Mib(924));

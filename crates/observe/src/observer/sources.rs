@@ -41,9 +41,8 @@ impl Observer {
         host: &HostView,
     ) {
         let containers = own.iter().filter(|(_, config)| config.container.is_some());
-        let containers: Vec<(VmId, Arc<VmConfig>)> = containers
-            .map(|(vm, config)| (*vm, Arc::clone(config)))
-            .collect();
+        let containers: Vec<(VmId, Arc<VmConfig>)> =
+            containers.map(|(vm, config)| (*vm, Arc::clone(config))).collect();
         self.container_ids = containers.iter().map(|(vm, _)| *vm).collect();
         if containers.is_empty() {
             return;
@@ -119,11 +118,7 @@ impl Observer {
         let began = clock.elapsed();
         move |vm, reader: &mut Reader, depth| {
             let numbers = Box::new(reader.read_numbers(&layout, vm, clock.elapsed(), depth));
-            ReaderResult {
-                began,
-                depth,
-                numbers,
-            }
+            ReaderResult { began, depth, numbers }
         }
     }
 
@@ -133,17 +128,10 @@ impl Observer {
         results: Results<VmId, ReaderResult>,
     ) -> BTreeMap<VmId, Numbers> {
         let mut samples = BTreeMap::new();
-        for (
-            vm,
-            ReaderResult {
-                began,
-                depth,
-                numbers,
-            },
-        ) in results.late.into_iter().chain(results.prompt)
+        for (vm, ReaderResult { began, depth, numbers }) in
+            results.late.into_iter().chain(results.prompt)
         {
-            self.visits
-                .record_cpu_time(vm, numbers.cpu.worked, numbers.cpu.at);
+            self.visits.record_cpu_time(vm, numbers.cpu.worked, numbers.cpu.at);
             if depth == Depth::CpuTime {
                 samples.insert(vm, *numbers);
             } else {
@@ -188,15 +176,11 @@ impl Observer {
         let process = |vm: &VmId| numbers.get(vm)?.process.as_ref().ok()?.as_ref();
         // A VM whose numbers are late can still run, and its monitor can be slow.
         let is_late = |vm: &VmId| !numbers.contains_key(vm) && self.watched.contains_key(vm);
-        self.monitors
-            .retain_vms(|vm| process(&vm).is_some() || is_late(&vm));
+        self.monitors.retain_vms(|vm| process(&vm).is_some() || is_late(&vm));
 
         // A visit that began before a change is outdated, and the monitor can take the next query only after it.
         let lacks_answers = |observer: &Self, vm: &VmId| {
-            observer
-                .watched
-                .get(vm)
-                .is_some_and(|it| it.lacks_answers())
+            observer.watched.get(vm).is_some_and(|it| it.lacks_answers())
         };
         let outdated = self.monitors.running().filter(|vm| lacks_answers(self, vm));
         self.monitors.wait_for(outdated.collect()).await;
@@ -215,9 +199,7 @@ impl Observer {
             }
         }
         // A running visit would keep such a question from being asked.
-        let busy = questions
-            .iter()
-            .filter(|it| it.guest_state == GuestState::Busy);
+        let busy = questions.iter().filter(|it| it.guest_state == GuestState::Busy);
         let busy: Vec<VmId> = busy.map(|it| it.vm).collect();
         let visited = self.monitors.running().filter(|vm| busy.contains(vm));
         self.monitors.wait_for(visited.collect()).await;
@@ -235,13 +217,7 @@ impl Observer {
     /// Stores the answers of the queries that have ended.
     pub(super) fn take_answers(&mut self) {
         for ended in self.monitors.take_ended() {
-            let Ended {
-                vm,
-                polling,
-                answers,
-                is_outdated,
-                ..
-            } = ended;
+            let Ended { vm, polling, answers, is_outdated, .. } = ended;
             let point = self.clock.now();
             let is_whole = answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off());
             let mut need = None;
@@ -332,15 +308,10 @@ impl Observer {
         let blind = |vm: &VmView| {
             let blind = vm.cpu.usage.value().is_none() || vm.memory.need.value().is_none();
             // In the first seconds there are no measurements yet.
-            let started = vm
-                .uptime
-                .get()
-                .is_some_and(|uptime| uptime > FALLBACK_EVERY);
+            let started = vm.uptime.get().is_some_and(|uptime| uptime > FALLBACK_EVERY);
             vm.owner == self.node && vm.power == Power::Running && blind && started
         };
-        let is_due = self
-            .fallback_started_at
-            .is_none_or(|at| at.elapsed() >= FALLBACK_EVERY);
+        let is_due = self.fallback_started_at.is_none_or(|at| at.elapsed() >= FALLBACK_EVERY);
         let watched_for_long = self.clock.elapsed() >= FALLBACK_EVERY;
         if self.fallback.is_idle() && is_due && watched_for_long && vms.any(blind) {
             let pvesh = self.pvesh.clone();
@@ -355,9 +326,7 @@ impl Observer {
     pub(super) fn take_fallback(&mut self) {
         let at = self.clock.now().own;
         for watched in self.watched.values_mut() {
-            watched
-                .reported
-                .take_if(|(then, _)| at.since(*then) >= FALLBACK_EVERY);
+            watched.reported.take_if(|(then, _)| at.since(*then) >= FALLBACK_EVERY);
         }
         let guests = match self.fallback.take_result() {
             Some(Ok(guests)) => guests,
@@ -396,9 +365,8 @@ mod tests {
         fs::write(layout.members(), &members).unwrap();
         fs::copy(recordings.join("etc-pve-version.txt"), layout.version()).unwrap();
         fs::write(layout.vmlist(), r#"{"version":1,"ids":{}}"#).unwrap();
-        let mut observer = Observer::new(layout.clone(), "vm".parse().unwrap(), |_, _| {
-            BTreeMap::new()
-        });
+        let mut observer =
+            Observer::new(layout.clone(), "vm".parse().unwrap(), |_, _| BTreeMap::new());
         let (answer, _) = observer.read_files(&Settings::default()).await;
         assert_eq!(answer.get(), Some(true), "{answer:?}");
 
@@ -412,11 +380,7 @@ mod tests {
         assert!(is_waiting);
 
         // An answer that expires during the tick would make /etc/pve count as silent after only the short wait.
-        observer
-            .listing
-            .wait(Duration::from_secs(60))
-            .await
-            .unwrap();
+        observer.listing.wait(Duration::from_secs(60)).await.unwrap();
         observer.answer.as_mut().unwrap().0 = Instant::now() - (ANSWER_VALID - REST_OF_TICK);
         let (after_long_wait, _) = observer.read_files(&Settings::default()).await;
         fs::write(layout.members(), &members).unwrap();

@@ -26,10 +26,7 @@ impl Observer {
     /// Waits until [`Self::visit`] has work: a query has ended, or a visit can be due. The future can be dropped without a loss.
     pub async fn until_visit(&mut self) {
         let now = self.clock.elapsed();
-        let wait = self
-            .visits
-            .wakes_at(now)
-            .map_or(Duration::MAX, |at| at - now);
+        let wait = self.visits.wakes_at(now).map_or(Duration::MAX, |at| at - now);
         let _ = timeout(wait, self.monitors.next_end()).await;
     }
 

@@ -45,9 +45,7 @@ impl Boot {
     /// Adds a reading, and returns whether the guest is booting.
     pub(super) fn follow(&mut self, reading: BootReading) -> bool {
         let now = reading.uptime;
-        let reset = self
-            .reported
-            .or((!reading.resumed).then_some(Duration::ZERO));
+        let reset = self.reported.or((!reading.resumed).then_some(Duration::ZERO));
         let is_early = match reading.has_reported {
             Some(true) => {
                 self.reported = Some(now);
@@ -66,8 +64,7 @@ impl Boot {
             self.busy = now;
         }
         let is_calm = now >= self.busy + CALM;
-        self.services_began
-            .take_if(|began| is_calm || now >= *began + SERVICES);
+        self.services_began.take_if(|began| is_calm || now >= *began + SERVICES);
         self.services_began.is_some()
     }
 }

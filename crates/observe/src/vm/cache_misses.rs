@@ -50,10 +50,7 @@ pub(crate) struct CacheMisses {
 impl CacheMisses {
     /// A measurement for a guest that is not managed, whose reads count only if they last for two minutes.
     pub(crate) fn slow() -> Self {
-        Self {
-            is_slow: true,
-            ..Self::default()
-        }
+        Self { is_slow: true, ..Self::default() }
     }
 
     /// Leaves the counter out of most queries to a guest that is idle at `now`, unless it was reading.
@@ -109,11 +106,7 @@ impl CacheMisses {
             });
             self.rates = [self.rates[1], rate];
         }
-        let due_after = if self.is_slow {
-            SLOWLY_DUE_AFTER
-        } else {
-            DUE_AFTER
-        };
+        let due_after = if self.is_slow { SLOWLY_DUE_AFTER } else { DUE_AFTER };
         self.is_due = is_full && self.last.is_none_or(|(at, _)| now.since(at) >= due_after);
     }
 
@@ -157,16 +150,10 @@ mod tests {
         let (mut misses, mut readings) = (CacheMisses::default(), 0);
         for second in (0..=end).step_by(seconds) {
             let [actual, free, read] = guest(second).map(Mib);
-            let stats = GuestStats {
-                total: Some(actual),
-                free: Some(free),
-                ..GuestStats::default()
-            };
+            let stats =
+                GuestStats { total: Some(actual), free: Some(free), ..GuestStats::default() };
             let answers = Answers {
-                balloon: Ok(Some(Balloon {
-                    actual,
-                    max_mem: None,
-                })),
+                balloon: Ok(Some(Balloon { actual, max_mem: None })),
                 memory: Ok(vm_autoscale_pve::qmp::MemorySize {
                     base: actual,
                     plugged: Mib::ZERO,
@@ -177,11 +164,7 @@ mod tests {
                 ..Answers::timed_out()
             };
             readings += u32::from(misses.is_due);
-            misses.record(
-                Moment::default() + Duration::from_secs(second),
-                &answers,
-                system,
-            );
+            misses.record(Moment::default() + Duration::from_secs(second), &answers, system);
         }
         (misses.per_second(), readings)
     }
@@ -201,10 +184,8 @@ mod tests {
         let of_container = |reread_mib: u64| {
             let mut misses = CacheMisses::default();
             for second in (0..=30).step_by(10) {
-                let counters = Counters {
-                    read: (40 * second) << 20,
-                    reread: (reread_mib * second) << 20,
-                };
+                let counters =
+                    Counters { read: (40 * second) << 20, reread: (reread_mib * second) << 20 };
                 let now = Moment::default() + Duration::from_secs(second);
                 misses.record_counters(now, Mib(1024), true, Some(counters));
             }
@@ -245,9 +226,6 @@ mod tests {
         let resized = |to| move |second| [if second < 60 { 4096 } else { to }, 80, 40 * second];
         assert_eq!(measured(80, resized(6144)).0, None);
         assert_eq!(measured(80, resized(3072)).0, Some(Mib(40)));
-        assert_eq!(
-            measured(80, |second| [4096, 80, 40 * (second % 60)]).0,
-            None
-        );
+        assert_eq!(measured(80, |second| [4096, 80, 40 * (second % 60)]).0, None);
     }
 }

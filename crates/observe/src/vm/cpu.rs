@@ -150,10 +150,8 @@ impl VmTracker {
 
     /// The CPU usage according to `pvesh`, for the time `since` the last reading.
     fn reported_cpu(&self, since: Duration, why: String) -> Reading<CpuUsage> {
-        let reported = self
-            .reported
-            .as_ref()
-            .and_then(|(at, guest)| Some((*at, guest.cpu_used()?)));
+        let reported =
+            self.reported.as_ref().and_then(|(at, guest)| Some((*at, guest.cpu_used()?)));
         match reported {
             Some((at, cores)) => {
                 let mean = Cores::from_f64(cores);
@@ -210,22 +208,14 @@ mod tests {
                     memory_peak: None,
                 },
             };
-            let counters = CpuStat {
-                usage: at / 2,
-                ..CpuStat::default()
-            };
+            let counters = CpuStat { usage: at / 2, ..CpuStat::default() };
             tracker.meter.sample(at, counters);
             point.at = at;
             let stat = Err("not read".into());
             tracker.fill_cpu(
                 point,
                 &process,
-                &CpuTime {
-                    at,
-                    stat,
-                    polled: None,
-                    worked: None,
-                },
+                &CpuTime { at, stat, polled: None, worked: None },
                 &mut cpu,
             );
         }
@@ -270,15 +260,8 @@ mod tests {
                 throttled: Duration::ZERO,
             });
             let of_vcpus = tracker.thread_shares(at, &threads, 1.0).used;
-            let own = tracker.qemu_threads(
-                &CpuTime {
-                    at,
-                    stat,
-                    polled: None,
-                    worked: None,
-                },
-                of_vcpus,
-            );
+            let own =
+                tracker.qemu_threads(&CpuTime { at, stat, polled: None, worked: None }, of_vcpus);
             assert_eq!(own, expected.map(Cores::milli), "at {second} s");
         }
     }

@@ -69,11 +69,9 @@ impl VmTracker {
     ) {
         // The control group shows the occupied memory even if QEMU's monitor does not answer.
         memory.resident = match &slow.memory {
-            Ok(memory) => Reading::known(
-                memory.occupied(config),
-                point.own_time(slow.at),
-                Source::Cgroup,
-            ),
+            Ok(memory) => {
+                Reading::known(memory.occupied(config), point.own_time(slow.at), Source::Cgroup)
+            }
             Err(why) => Reading::unknown(why),
         };
         let (at, answers) = match self.answers() {
@@ -98,11 +96,7 @@ impl VmTracker {
         memory.total = known(answers.memory.map(MemorySize::total));
         // The balloon alone would understate a VM whose plugged memory is unknown.
         let is_whole = config.virtio_mem.is_none() || dimms.is_some();
-        let actual = if is_whole {
-            balloon.map(|it| it.actual)
-        } else {
-            allocated.clone()
-        };
+        let actual = if is_whole { balloon.map(|it| it.actual) } else { allocated.clone() };
         memory.balloon.actual = known(actual);
         memory.virtio_mem = dimms.and_then(|memory| memory.virtio_mem);
         memory.guest_total = stats.as_ref().ok().and_then(|stats| stats.total);
@@ -110,12 +104,8 @@ impl VmTracker {
         memory.need = match (allocated, stats) {
             (Ok(allocated), Ok(stats)) => {
                 let given = (allocated, dimms);
-                let need = guest::need(
-                    given,
-                    &stats,
-                    point.own - self.renewed_by,
-                    &mut self.tracker,
-                );
+                let need =
+                    guest::need(given, &stats, point.own - self.renewed_by, &mut self.tracker);
                 memory.killed = self.tracker.kills();
                 memory.offline = dimms.and_then(|dimms| self.tracker.offline(dimms));
                 match need {
@@ -130,10 +120,8 @@ impl VmTracker {
     }
 
     fn reported_memory(&self, resident: &Reading<Mib>, why: String) -> Reading<MemoryNeed> {
-        let reported = self
-            .reported
-            .as_ref()
-            .and_then(|(at, guest)| Some((*at, guest.memory_used()?)));
+        let reported =
+            self.reported.as_ref().and_then(|(at, guest)| Some((*at, guest.memory_used()?)));
         match reported {
             Some((at, bytes)) => guest::need_with_cache(
                 &Reading::known(Mib::from_bytes(bytes), at, Source::Pvesh),
@@ -153,9 +141,7 @@ pub(super) fn touched(
     if config.hugepages.is_some() {
         return Reading::unknown("the VM's memory is in huge pages");
     }
-    resident
-        .clone()
-        .map(|resident| resident + slow.swapped_or_merged)
+    resident.clone().map(|resident| resident + slow.swapped_or_merged)
 }
 
 /// The free huge pages that DIMMs of the VM use before Proxmox VE allocates more (Memory.pm: hugepages_allocate).
@@ -174,11 +160,9 @@ pub(super) fn bound_free(point: TimePoint, sys: &Path, config: &VmConfig) -> Opt
     let free = nodes.map(|node| nodes::memory_node_free(sys, *node));
     let free: Result<Vec<Mib>, _> = free.collect();
     (!config.bound_to.is_empty()).then(|| match free {
-        Ok(free) => Reading::known(
-            free.into_iter().fold(Mib::ZERO, |a, b| a + b),
-            point.now,
-            Source::Proc,
-        ),
+        Ok(free) => {
+            Reading::known(free.into_iter().fold(Mib::ZERO, |a, b| a + b), point.now, Source::Proc)
+        }
         Err(e) => Reading::unknown(e.to_string()),
     })
 }

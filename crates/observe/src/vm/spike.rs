@@ -75,10 +75,7 @@ impl Spikes {
     fn add(&mut self, at: Duration, now: HostMemorySample) -> Option<Mib> {
         let (before, then) = self.last.replace((now, at))?;
         let moves = [(before.occupied, now.occupied), (before.used, now.used)];
-        if moves
-            .iter()
-            .all(|(from, to)| from.0.abs_diff(to.0) < AT_REST.0)
-        {
+        if moves.iter().all(|(from, to)| from.0.abs_diff(to.0) < AT_REST.0) {
             let estimate = now.occupied.saturating_sub(now.used);
             self.of_qemu = Some(self.of_qemu.map_or(estimate, |least| least.min(estimate)));
         }
@@ -174,11 +171,8 @@ mod tests {
 
     #[test]
     fn a_new_peak_is_a_spike_for_a_minute_after_the_guest_has_freed_it() {
-        let (calm, full, freed) = (
-            [900, 0, 900, 4096],
-            [4000, 0, 4000, 4096],
-            [4000, 0, 900, 4096],
-        );
+        let (calm, full, freed) =
+            ([900, 0, 900, 4096], [4000, 0, 4000, 4096], [4000, 0, 900, 4096]);
         let spike = Some(4000);
         let found = spikes(&[[calm, full].as_slice(), &[freed; 13]].concat());
         assert_eq!(found, [&[None; 2][..], &[spike; 12], &[None]].concat());
@@ -186,10 +180,7 @@ mod tests {
         assert_eq!(slowly, [None; 6], "a program that ran for 20 s has ended");
         assert_eq!(spikes(&[calm, freed]), [None, spike]);
         let after_interruption = spikes_every(1800, &[calm, freed]);
-        assert_eq!(
-            after_interruption, [None; 2],
-            "the peak can have lasted for minutes"
-        );
+        assert_eq!(after_interruption, [None; 2], "the peak can have lasted for minutes");
     }
 
     #[test]
@@ -204,11 +195,7 @@ mod tests {
     fn old_peaks_file_cache_and_the_balloon_are_no_spike() {
         let old = [[4000, 0, 900, 4096]; 2];
         let cache = [[3900, 3000, 900, 4096], [4000, 0, 900, 4096]];
-        let balloon = [
-            [900, 0, 900, 4096],
-            [4000, 0, 4000, 4096],
-            [4000, 0, 3000, 3072],
-        ];
+        let balloon = [[900, 0, 900, 4096], [4000, 0, 4000, 4096], [4000, 0, 3000, 3072]];
         let deleted_file = [
             [900, 0, 900, 4096],
             [4000, 0, 4000, 4096],

@@ -16,18 +16,11 @@ fn statistics_from_the_future_stay_unknown_until_the_guest_reports_again() {
 
 #[test]
 fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
-    let stats = GuestStats {
-        available: Some(Mib(100)),
-        ..GuestStats::default()
-    };
+    let stats = GuestStats { available: Some(Mib(100)), ..GuestStats::default() };
     let whole = Answers {
         cut_off: None,
         guest_stats: Ok(Some(stats)),
-        memory: Ok(MemorySize {
-            virtio_mem: None,
-            base: Mib::gib(2),
-            plugged: Mib::ZERO,
-        }),
+        memory: Ok(MemorySize { virtio_mem: None, base: Mib::gib(2), plugged: Mib::ZERO }),
         ..Answers::timed_out()
     };
     let (mut watched, point) = (VmTracker::default(), OwnClock::start().now());
@@ -38,22 +31,10 @@ fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
 
 #[test]
 fn the_monitor_of_a_paused_vm_is_queried_often_but_not_during_a_migration() {
-    for (word, expected) in [
-        ("paused", GuestState::Paused),
-        ("inmigrate", GuestState::Calm),
-    ] {
+    for (word, expected) in [("paused", GuestState::Paused), ("inmigrate", GuestState::Calm)] {
         let (mut watched, point) = (VmTracker::default(), OwnClock::start().now());
-        let status = Ok(Status {
-            running: false,
-            word: word.to_owned(),
-        });
-        watched.answered(
-            point,
-            Ok(Answers {
-                status,
-                ..Answers::timed_out()
-            }),
-        );
+        let status = Ok(Status { running: false, word: word.to_owned() });
+        watched.answered(point, Ok(Answers { status, ..Answers::timed_out() }));
         watched.pid = Some(1);
         assert_eq!(watched.guest_state(1), expected);
     }
@@ -71,14 +52,9 @@ fn a_vm_that_starts_has_neither_fewer_vcpus_nor_ignored_ones() {
         (400, 2, true, (Some(2), 1)),
     ] {
         let (mut watched, point) = (VmTracker::default(), OwnClock::start().now());
-        let stats = GuestStats {
-            last_update: has_reported.then_some(point.now),
-            ..GuestStats::default()
-        };
-        let answers = Answers {
-            guest_stats: Ok(Some(stats)),
-            ..Answers::timed_out()
-        };
+        let stats =
+            GuestStats { last_update: has_reported.then_some(point.now), ..GuestStats::default() };
+        let answers = Answers { guest_stats: Ok(Some(stats)), ..Answers::timed_out() };
         watched.answered(point, Ok(answers));
         let mut view = vm_autoscale_fixture::vm(101);
         view.uptime = Reading::known(Duration::from_secs(uptime), point.own, Source::Proc);
@@ -89,11 +65,7 @@ fn a_vm_that_starts_has_neither_fewer_vcpus_nor_ignored_ones() {
             ..view.cpu
         };
         watched.allow_for_start(&mut view);
-        assert_eq!(
-            (view.cpu.vcpus.get(), view.cpu.idle),
-            expected,
-            "after {uptime} s"
-        );
+        assert_eq!((view.cpu.vcpus.get(), view.cpu.idle), expected, "after {uptime} s");
     }
 }
 
@@ -110,26 +82,15 @@ fn a_guest_that_could_not_be_read_is_not_said_to_be_stopped() {
 /// The seconds of 70 at which the visit to a VM asks for its sizes. `change` adapts the VM and its answers.
 fn seconds_with_sizes(change: fn(&mut VmTracker, &mut Answers)) -> Vec<u64> {
     let start = OwnClock::start().now();
-    let mut watched = VmTracker {
-        pid: Some(1),
-        ..VmTracker::default()
-    };
+    let mut watched = VmTracker { pid: Some(1), ..VmTracker::default() };
     let asks_for_sizes = |second: &u64| {
         let (mut point, passed) = (start, Duration::from_secs(*second));
         (point.now, point.own) = (start.now + passed, start.own + passed);
-        let question = watched
-            .visit(VmId::try_from(101).unwrap(), point.own)
-            .unwrap();
+        let question = watched.visit(VmId::try_from(101).unwrap(), point.own).unwrap();
         let repeats_sizes = question.questions.at_rest.is_some();
         let mut answers = Answers {
-            status: Ok(Status {
-                running: true,
-                word: "running".to_owned(),
-            }),
-            balloon: Ok(Some(qmp::Balloon {
-                actual: Mib::gib(4),
-                max_mem: None,
-            })),
+            status: Ok(Status { running: true, word: "running".to_owned() }),
+            balloon: Ok(Some(qmp::Balloon { actual: Mib::gib(4), max_mem: None })),
             guest_stats: Ok(Some(GuestStats {
                 last_update: Some(point.now),
                 total: Some(Mib(3900)),

@@ -63,19 +63,14 @@ impl Work {
             halt_polling: polled.is_none()
                 && !self.has_no_kvm
                 && (usage >= BUSY || self.counted.is_none()),
-            statistics: self
-                .load_began
-                .is_some_and(|began| at < began + LOAD_SETTLES),
+            statistics: self.load_began.is_some_and(|began| at < began + LOAD_SETTLES),
         }
     }
 
     /// Adds QEMU's `answer` about the polling up to the last measurement.
     pub(super) fn answered(&mut self, answer: &QueryResult<Option<Duration>>) {
         match (answer, self.last) {
-            (Ok(Some(polled)), Some((_, used))) => self.count(PolledTime {
-                used,
-                polled: *polled,
-            }),
+            (Ok(Some(polled)), Some((_, used))) => self.count(PolledTime { used, polled: *polled }),
             (Ok(None), _) => self.has_no_kvm = true,
             _ => {}
         }
@@ -110,17 +105,9 @@ mod tests {
     #[test]
     fn only_the_first_seconds_of_a_real_load_need_fresh_statistics() {
         let mut work = Work::default();
-        let mut time = PolledTime {
-            used: Duration::ZERO,
-            polled: Duration::ZERO,
-        };
+        let mut time = PolledTime { used: Duration::ZERO, polled: Duration::ZERO };
         // The milliseconds that the VM has used and polled in each second.
-        let seconds = [
-            [(20, 0); 3],
-            [(820, 750); 3],
-            [(1000, 0); 3],
-            [(1000, 0); 3],
-        ];
+        let seconds = [[(20, 0); 3], [(820, 750); 3], [(1000, 0); 3], [(1000, 0); 3]];
         let mut asked = Vec::new();
         for (second, (used, polled)) in (0..).zip(seconds.concat()) {
             time.used += millis(used);

@@ -11,10 +11,8 @@ const STAGES: [&str; 3] = ["pending", "active", "grown"];
 
 #[expect(clippy::disallowed_methods, reason = "the test reads its recordings")]
 fn recorded(stage: &str, file: &str) -> Option<String> {
-    let folder = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../tests/data/releases/f51ab2ee/preparations"
-    );
+    let folder =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/releases/f51ab2ee/preparations");
     std::fs::read_to_string(format!("{folder}/{stage}/{file}")).ok()
 }
 
@@ -25,8 +23,7 @@ impl Node {
         node.put(&recorded(stage, &format!("{kind}.conf")).unwrap());
         node.put_record(&recorded(stage, &format!("{kind}.prepared.json")).unwrap());
         let facts = recorded(stage, &format!("{kind}.vms.json"));
-        node.files
-            .put("vm-autoscale/vms/101.json", facts.as_deref());
+        node.files.put("vm-autoscale/vms/101.json", facts.as_deref());
         let own = node.settings.profiles.get_mut("default").unwrap();
         own.relative.cpu_max =
             Percentage::try_from(if kind == 106 { "400%" } else { "200%" }.to_owned()).ok();
@@ -63,9 +60,7 @@ impl Node {
 }
 
 fn options(text: &str) -> Vec<String> {
-    let lines = text
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.starts_with("vmgenid"));
+    let lines = text.lines().filter(|line| !line.starts_with('#') && !line.starts_with("vmgenid"));
     let mut lines: Vec<String> = lines.map(str::to_owned).collect();
     lines.sort();
     lines
@@ -77,11 +72,7 @@ fn plain(kind: u32) -> Vec<String> {
 
 /// `cores`, the vCPUs at the start, and whether the VM has slots.
 fn cpu(config: &VmConfig) -> (u32, u32, bool) {
-    (
-        config.cores,
-        config.plugged_vcpus(),
-        config.vcpu_slots.is_some(),
-    )
+    (config.cores, config.plugged_vcpus(), config.vcpu_slots.is_some())
 }
 
 #[test]
@@ -124,9 +115,8 @@ fn each_kind_gets_the_admins_cores_back_or_keeps_its_options_and_the_running_vm_
 #[test]
 fn an_undo_brings_back_the_admins_file_before_and_after_the_conversion() {
     for kind in 101..=108 {
-        for (stage, steps) in STAGES
-            .into_iter()
-            .flat_map(|stage| (0..3).map(move |steps| (stage, steps)))
+        for (stage, steps) in
+            STAGES.into_iter().flat_map(|stage| (0..3).map(move |steps| (stage, steps)))
         {
             let node = Node::upgraded(kind, stage);
             if steps > 0 {
@@ -174,12 +164,7 @@ fn a_snapshot_a_backup_and_a_clone_that_bring_the_old_options_back_are_converted
                 node.clone_elsewhere();
             }
             node.settle();
-            assert_eq!(
-                cpu(&node.next()),
-                (2, 2, true),
-                "{stage} {way}: {}",
-                node.guest().text
-            );
+            assert_eq!(cpu(&node.next()), (2, 2, true), "{stage} {way}: {}", node.guest().text);
         }
     }
 }
@@ -193,14 +178,9 @@ fn a_conversion_that_is_killed_at_any_write_is_completed() {
         for writes in 0..4 {
             let node = Node::upgraded(kind, "grown");
             let guest = node.guest();
-            let plan = node
-                .plan(&mut Prepare::automatic(vm(), Due::Repair, false))
-                .unwrap();
-            let Some(Step::Edit(edit)) = plan.steps.last() else {
-                panic!("{:?}", plan.steps)
-            };
-            edit.apply(&Killed(&node.files, writes.into()), &guest, &guest, true)
-                .ok();
+            let plan = node.plan(&mut Prepare::automatic(vm(), Due::Repair, false)).unwrap();
+            let Some(Step::Edit(edit)) = plan.steps.last() else { panic!("{:?}", plan.steps) };
+            edit.apply(&Killed(&node.files, writes.into()), &guest, &guest, true).ok();
             node.settle();
             assert_eq!(node.options(), expected, "{kind} {writes}");
         }
@@ -209,23 +189,19 @@ fn a_conversion_that_is_killed_at_any_write_is_completed() {
 
 #[test]
 fn options_that_are_kept_count_as_the_admins_and_the_journal_says_so_once() {
-    for (kind, edit, values) in [
-        (104, "cores=8", [2, 8, 0, 4096]),
-        (102, "memory=16384", [0, 2, 4198, 16384]),
-    ] {
+    for (kind, edit, values) in
+        [(104, "cores=8", [2, 8, 0, 4096]), (102, "memory=16384", [0, 2, 4198, 16384])]
+    {
         let node = Node::upgraded(kind, "active");
         let lines = || {
             let guest = node.guest();
-            let plan = node
-                .plan(&mut Prepare::automatic(vm(), Due::Repair, false))
-                .unwrap();
+            let plan = node.plan(&mut Prepare::automatic(vm(), Due::Repair, false)).unwrap();
             let results = plan.steps.iter().filter_map(|step| match step {
                 Step::Edit(edit) => edit.apply(&node.files, &guest, &guest, true).ok(),
                 _ => None,
             });
-            let lines = results
-                .flat_map(|result| result.repairs)
-                .filter_map(|repair| repair.report(vm()));
+            let lines =
+                results.flat_map(|result| result.repairs).filter_map(|repair| repair.report(vm()));
             lines.filter(|line| line.contains("count as yours")).count()
         };
         assert_eq!([lines(), lines()], [1, 0], "{kind}");
@@ -243,12 +219,7 @@ fn an_excluded_vm_only_gets_its_cores_back_and_one_without_a_maximum_keeps_its_r
     assert_eq!(cpu(&node.next()), (2, 2, false));
 
     let mut node = Node::upgraded(101, "active");
-    node.settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .relative
-        .cpu_max = None;
+    node.settings.profiles.get_mut("default").unwrap().relative.cpu_max = None;
     node.settle();
     assert_eq!(cpu(&node.next()), (4, 2, false));
 }
@@ -274,19 +245,11 @@ fn first_record(state: &str) -> serde_json::Value {
 #[test]
 fn the_undos_of_a_record_of_format_1_work_in_both_orders_before_and_after_its_migration() {
     let prepared = "cores: 4\nhotplug: network,disk,cpu,usb\nmemory: 8192\nshares: 0\nvcpus: 2\n";
-    let undo_rightsize: fn(&Node) = |node| {
-        drop(node.run(Rightsize::new(
-            vm(),
-            [Resize::Undo(Resource::Memory)],
-            false,
-        )))
-    };
+    let undo_rightsize: fn(&Node) =
+        |node| drop(node.run(Rightsize::new(vm(), [Resize::Undo(Resource::Memory)], false)));
     for (state, rest) in [
         ("prepared", "balloon: 4198\n"),
-        (
-            "prepared and resized",
-            "balloon: 5120\n\n[PENDING]\nballoon: 5245\nmemory: 10240\n",
-        ),
+        ("prepared and resized", "balloon: 5120\n\n[PENDING]\nballoon: 5245\nmemory: 10240\n"),
         (
             "undone",
             "balloon: 4198\n\n[PENDING]\ncores: 2\ndelete: balloon,hotplug,shares,vcpus\nmemory: 4096\n",
@@ -336,10 +299,6 @@ fn a_change_that_0_3_0_left_planned_applies_once_the_guest_has_its_values() {
     node.qm("memory=2048");
     let memory = node.rightsized().unwrap().memory.unwrap();
     assert_eq!((memory.from, memory.to), (4096.0, 2048.0));
-    node.run(Rightsize::new(
-        vm(),
-        [Resize::Undo(Resource::Memory)],
-        false,
-    ));
+    node.run(Rightsize::new(vm(), [Resize::Undo(Resource::Memory)], false));
     assert_eq!(node.values(), [0, 2, 0, 4096]);
 }

@@ -22,12 +22,7 @@ impl Node {
     /// The `memory` in the file now and at the next start, and the configured one.
     fn memory(&self) -> [u64; 3] {
         let guest = self.guest();
-        [
-            guest.config.memory,
-            guest.config.next().memory,
-            guest.configured.memory,
-        ]
-        .map(|it| it.0)
+        [guest.config.memory, guest.config.next().memory, guest.configured.memory].map(|it| it.0)
     }
 
     fn gets_dimms(&self) -> bool {
@@ -76,10 +71,7 @@ fn a_balloon_above_the_configured_memory_goes_with_the_dimms_when_the_vm_stops()
     let node = node.stopped();
     node.settle();
     let config = node.guest().config;
-    assert_eq!(
-        (node.memory(), config.balloon, config.shares),
-        ([4096; 3], None, None)
-    );
+    assert_eq!((node.memory(), config.balloon, config.shares), ([4096; 3], None, None));
 }
 
 #[test]
@@ -124,23 +116,13 @@ fn the_admins_memory_stays_and_declines_no_preparation() {
     node.settle();
     assert_eq!(node.memory(), [8192; 3]);
     let guest = node.guest();
-    assert!(
-        !guest
-            .preparation(&node.files)
-            .unwrap()
-            .is_declined(Resource::Memory)
-    );
+    assert!(!guest.preparation(&node.files).unwrap().is_declined(Resource::Memory));
 }
 
 #[test]
 fn a_boot_without_the_dimms_undoes_only_the_memory_options_until_a_command_sets_them() {
     let mut node = Node::windows("").automatic();
-    node.settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .cpu
-        .method = CpuMethod::Cpulimit;
+    node.settings.profiles.get_mut("default").unwrap().cpu.method = CpuMethod::Cpulimit;
     node.settle();
     node.power_cycle();
     node.vm_readings().offline = Some(Mib::ZERO);

@@ -55,10 +55,7 @@ fn an_excluded_vm_is_not_prepared_and_still_gets_its_undo() {
 fn a_container_is_cut_with_a_warning_and_not_below_its_peak() {
     let node = Node::with_container(CONTAINER, 1500);
     let (set, _) = node.rightsize(to_gib(2), true);
-    assert!(
-        set.memory.is_some() && set.warnings[0].contains("frees no memory"),
-        "{set:?}"
-    );
+    assert!(set.memory.is_some() && set.warnings[0].contains("frees no memory"), "{set:?}");
     let (set, _) = node.rightsize(to_gib(1), true);
     assert!(set.left_out[0].why.contains("has used 1.46 GiB"), "{set:?}");
 }
@@ -69,10 +66,7 @@ fn an_overcommitted_node_raises_a_container_into_unoccupied_memory_and_no_vm() {
     assert!(container.rightsize(to_gib(10), true).0.memory.is_some());
     let why = |node: &Node| node.rightsize(to_gib(11), true).0.left_out.remove(0).why;
     assert_eq!(why(&container), "the node lacks 1 GiB for 11 GiB");
-    assert_eq!(
-        why(&Node::with(PLAIN).free(-4096.0)),
-        "the node lacks 7 GiB for 11 GiB"
-    );
+    assert_eq!(why(&Node::with(PLAIN).free(-4096.0)), "the node lacks 7 GiB for 11 GiB");
 }
 
 #[test]
@@ -81,11 +75,7 @@ fn an_undo_whose_record_has_another_identity_names_the_earlier_size() {
     let node = Node::with(&format!("{PLAIN}smbios1: {}\n", uuid(1)));
     node.rightsize(to_gib(4), false);
     node.set("smbios1", &uuid(2));
-    let undo = || {
-        node.rightsize(Resize::Undo(Resource::Memory), false)
-            .0
-            .left_out
-    };
+    let undo = || node.rightsize(Resize::Undo(Resource::Memory), false).0.left_out;
     assert!(undo()[0].why.ends_with("set 8 GiB in Proxmox VE"));
     node.set("memory", "8192");
     assert!(undo().is_empty());

@@ -65,10 +65,7 @@ impl Node {
     }
 
     fn size(&self, resource: Resource) -> Option<Amount> {
-        self.guest()
-            .preparation(&self.files)
-            .unwrap()
-            .sizes(resource)[1]
+        self.guest().preparation(&self.files).unwrap().sizes(resource)[1]
     }
 
     pub(super) fn rightsized(&self) -> Option<Rightsized> {
@@ -82,19 +79,13 @@ fn orders(events: &[Event]) -> Vec<Vec<Event>> {
     for (place, first) in events.iter().enumerate() {
         let mut rest = events.to_vec();
         rest.remove(place);
-        all.extend(
-            orders(&rest)
-                .into_iter()
-                .map(|rest| [vec![*first], rest].concat()),
-        );
+        all.extend(orders(&rest).into_iter().map(|rest| [vec![*first], rest].concat()));
     }
     all
 }
 
 fn is_resized(past: &[Event]) -> bool {
-    let last = past
-        .iter()
-        .rfind(|it| matches!(it, Rightsize(_) | UndoRightsize));
+    let last = past.iter().rfind(|it| matches!(it, Rightsize(_) | UndoRightsize));
     matches!(last, Some(Rightsize(_)))
 }
 
@@ -103,13 +94,7 @@ fn is_resized(past: &[Event]) -> bool {
 fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
     let original = Node::after(ORIGINAL, &[]).guest().text;
     for size in [SMALLER, LARGER, MORE_CORES, FEWER_CORES] {
-        for past in orders(&[
-            Rightsize(size),
-            Prepare,
-            PowerCycle,
-            UndoPrepare,
-            UndoRightsize,
-        ]) {
+        for past in orders(&[Rightsize(size), Prepare, PowerCycle, UndoPrepare, UndoRightsize]) {
             let Some((last, before)) = past.split_last() else {
                 continue;
             };
@@ -121,11 +106,7 @@ fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
                 && has.memory_given() >= had.memory_given();
             assert!(is_kept || *last == PowerCycle, "{past:?}");
             assert_eq!(node.rightsized().is_some(), is_resized(&past), "{past:?}");
-            assert_eq!(
-                node.size(size.resource()) == Some(size),
-                is_resized(&past),
-                "{past:?}"
-            );
+            assert_eq!(node.size(size.resource()) == Some(size), is_resized(&past), "{past:?}");
             assert_eq!(node.findings(), [""; 0], "{past:?}");
 
             for undos in [[UndoPrepare, UndoRightsize], [UndoRightsize, UndoPrepare]] {
@@ -148,12 +129,9 @@ fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
 #[test]
 fn a_reduced_vm_gets_the_new_configured_size_and_the_agent_sees_no_edit_by_hand() {
     let auto = format!("balloon: 3072\n{ORIGINAL}");
-    for (config, start) in [
-        (ORIGINAL, &[][..]),
-        (&auto, &[]),
-        (HELD, &[]),
-        (ORIGINAL, &[Prepare, PowerCycle]),
-    ] {
+    for (config, start) in
+        [(ORIGINAL, &[][..]), (&auto, &[]), (HELD, &[]), (ORIGINAL, &[Prepare, PowerCycle])]
+    {
         let start = [start, &[Balloon(3500)]].concat();
         let before = Node::after(config, &start).as_configured();
         for size in [SMALLER, LARGER] {
@@ -178,18 +156,9 @@ fn a_reduced_vm_gets_the_new_configured_size_and_the_agent_sees_no_edit_by_hand(
 
 #[test]
 fn a_resized_vm_is_prepared_like_one_that_has_always_had_that_size() {
-    let node = Node::after(
-        ORIGINAL,
-        &[
-            Prepare,
-            PowerCycle,
-            Rightsize(SMALLER),
-            Rightsize(FEWER_CORES),
-        ],
-    );
-    let always = ORIGINAL
-        .replace("4096", "2048")
-        .replace("cores: 2", "cores: 1");
+    let node =
+        Node::after(ORIGINAL, &[Prepare, PowerCycle, Rightsize(SMALLER), Rightsize(FEWER_CORES)]);
+    let always = ORIGINAL.replace("4096", "2048").replace("cores: 2", "cores: 1");
     assert_eq!(node.values(), Node::after(&always, &[Prepare]).values());
     let done = node.rightsized().unwrap().memory.unwrap();
     assert_eq!((done.from, done.to, done.pending), (4096.0, 2048.0, true));
@@ -214,8 +183,7 @@ impl SharedFiles for Killed<'_> {
     }
 
     fn replace(&self, path: &str, text: &str) -> Result<(), FilesError> {
-        self.1
-            .set(self.1.get().checked_sub(1).ok_or(FilesError::Busy)?);
+        self.1.set(self.1.get().checked_sub(1).ok_or(FilesError::Busy)?);
         self.0.replace(path, text)
     }
 
@@ -240,10 +208,7 @@ impl SharedFiles for Killed<'_> {
 
 #[test]
 fn after_a_kill_at_any_write_the_command_can_be_repeated_or_undone() {
-    let limits = ResizeLimits {
-        places: places(),
-        may_raise: true,
-    };
+    let limits = ResizeLimits { places: places(), may_raise: true };
     for start in [&[][..], &[Prepare], &[Prepare, PowerCycle, Balloon(3500)]] {
         for size in [SMALLER, LARGER] {
             let whole = Node::after(ORIGINAL, &[start, &[Rightsize(size)]].concat());
@@ -257,12 +222,8 @@ fn after_a_kill_at_any_write_the_command_can_be_repeated_or_undone() {
                 else {
                     panic!("{start:?}")
                 };
-                let written = guest.write(
-                    &Killed(&node.files, writes.into()),
-                    &plan.change,
-                    true,
-                    true,
-                );
+                let written =
+                    guest.write(&Killed(&node.files, writes.into()), &plan.change, true, true);
                 assert!(written.is_err() || writes > 2);
                 if repeats {
                     node.apply(Rightsize(size), start);
@@ -271,10 +232,7 @@ fn after_a_kill_at_any_write_the_command_can_be_repeated_or_undone() {
                 node.apply(UndoRightsize, start);
                 assert_eq!(node.as_configured(), before, "{start:?} {writes}");
                 node.apply(UndoPrepare, start);
-                assert_eq!(
-                    (node.values(), node.as_configured().shares),
-                    ([0, 2, 0, 4096], None)
-                );
+                assert_eq!((node.values(), node.as_configured().shares), ([0, 2, 0, 4096], None));
             }
         }
     }
@@ -283,14 +241,8 @@ fn after_a_kill_at_any_write_the_command_can_be_repeated_or_undone() {
 #[test]
 fn a_size_that_somebody_else_has_set_stays() {
     let node = Node::after(ORIGINAL, &[]);
-    let why = |order| {
-        node.run(crate::Rightsize::new(vm(), [order], false))
-            .0
-            .set
-            .left_out
-            .remove(0)
-            .why
-    };
+    let why =
+        |order| node.run(crate::Rightsize::new(vm(), [order], false)).0.set.left_out.remove(0).why;
     node.qm("memory=3000");
     assert!(why(Resize::To(SMALLER)).contains("pending change of `memory`"));
     node.apply(Rightsize(MORE_CORES), &[]);
@@ -303,10 +255,9 @@ fn a_size_that_somebody_else_has_set_stays() {
 fn a_rollback_leaves_no_rightsize_to_undo_and_the_size_of_the_snapshot() {
     let prepared = [Prepare, PowerCycle];
     let resized = [Prepare, PowerCycle, Rightsize(SMALLER), PowerCycle];
-    for (start, event, memory) in [
-        (&prepared[..], Rightsize(SMALLER), 4096),
-        (&resized, UndoRightsize, 2048),
-    ] {
+    for (start, event, memory) in
+        [(&prepared[..], Rightsize(SMALLER), 4096), (&resized, UndoRightsize, 2048)]
+    {
         let node = Node::after(ORIGINAL, start);
         node.snapshot("s");
         node.apply(event, start);
@@ -333,8 +284,5 @@ fn the_undo_brings_back_the_last_size_that_the_guest_had() {
     let memory = |events: &[Event]| Node::after(ORIGINAL, events).as_configured().memory;
     let (first, second) = (Rightsize(SMALLER), Rightsize(LARGER));
     assert_eq!(memory(&[first, second, UndoRightsize]), Mib(4096));
-    assert_eq!(
-        memory(&[first, PowerCycle, second, UndoRightsize]),
-        Mib(2048)
-    );
+    assert_eq!(memory(&[first, PowerCycle, second, UndoRightsize]), Mib(2048));
 }

@@ -28,12 +28,7 @@ impl Node {
 
     /// The same node with this `memory.method`.
     pub(super) fn with_method(mut self, method: MemoryMethod) -> Self {
-        self.settings
-            .profiles
-            .get_mut("default")
-            .unwrap()
-            .memory
-            .method = method;
+        self.settings.profiles.get_mut("default").unwrap().memory.method = method;
         self
     }
 
@@ -107,9 +102,7 @@ impl Node {
             let value = given.or(lines.at_next_start(name)).or(lines.active(name));
             value.map(|it| it.parse::<u64>().unwrap())
         };
-        if ["memory", "balloon"]
-            .iter()
-            .any(|it| words.contains_key(it))
+        if ["memory", "balloon"].iter().any(|it| words.contains_key(it))
             && number("balloon") > number("memory")
         {
             return false;
@@ -147,15 +140,11 @@ impl Node {
         authorize(&self.files, &node(), vm(), now).unwrap();
         if self.guest().config.is_plugged_by_agent() {
             for (_, count) in options.extract_if(.., |(name, _)| *name == "vcpus") {
-                self.guest()
-                    .write_vcpus(&self.files, count.parse().unwrap(), true, now)
-                    .unwrap();
+                self.guest().write_vcpus(&self.files, count.parse().unwrap(), true, now).unwrap();
             }
         }
         record_intent(&self.files, &node(), vm(), &options, now).unwrap();
-        options
-            .iter()
-            .for_each(|(name, value)| self.set(name, value));
+        options.iter().for_each(|(name, value)| self.set(name, value));
         let after = vm_autoscale_cluster::Occasion::AfterCommand;
         let guest = (&node(), Default::default(), vm());
         if let Some(rewrite) =
@@ -187,10 +176,7 @@ impl Node {
         if stored.is_some() {
             facts.write(&self.files, vm()).unwrap();
         }
-        let record = self
-            .record()
-            .map(|it| Record::decode(it).unwrap())
-            .unwrap_or_default();
+        let record = self.record().map(|it| Record::decode(it).unwrap()).unwrap_or_default();
         edits.retain(|it| !it.is_same_size && !record.explains(it.option, it.from, it.to));
         edits.iter().map(|edit| edit.option.name()).collect()
     }
@@ -198,9 +184,7 @@ impl Node {
     /// The active options, which a snapshot, a backup and a clone get.
     fn active_options(&self) -> Vec<String> {
         let text = self.guest().text;
-        let lines = text
-            .lines()
-            .take_while(|it| !it.is_empty() && !it.starts_with('['));
+        let lines = text.lines().take_while(|it| !it.is_empty() && !it.starts_with('['));
         lines.map(str::to_owned).collect()
     }
 
@@ -261,15 +245,12 @@ impl Node {
     /// The sentences of the warning about the next start.
     pub(super) fn findings(&self) -> Vec<String> {
         let guest = self.guest();
-        let (found, _) = guest
-            .preparation(&self.files)
-            .unwrap()
-            .next_start(Circumstances {
-                node: self.places.here,
-                runs: self.runs(),
-                doubts_dimms: false,
-                old_cores: Default::default(),
-            });
+        let (found, _) = guest.preparation(&self.files).unwrap().next_start(Circumstances {
+            node: self.places.here,
+            runs: self.runs(),
+            doubts_dimms: false,
+            old_cores: Default::default(),
+        });
         found.sentences(vm())
     }
 }

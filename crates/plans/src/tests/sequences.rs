@@ -20,13 +20,7 @@ const ARGS: [Option<&str>; 5] = [
     Some("-spice port=1"),
     Some("-machine accel=kvm"),
 ];
-const CPUS: [&str; 5] = [
-    "host",
-    "kvm64",
-    "host,hidden=1",
-    "host,phys-bits=39",
-    "kvm32",
-];
+const CPUS: [&str; 5] = ["host", "kvm64", "host,hidden=1", "host,phys-bits=39", "kvm32"];
 
 #[derive(Debug, Clone, Copy)]
 enum Event {
@@ -77,11 +71,7 @@ struct Played {
 
 impl Played {
     fn new(node: Node) -> Self {
-        Self {
-            node,
-            snapshots: 0,
-            backup: None,
-        }
+        Self { node, snapshots: 0, backup: None }
     }
 
     fn play(&mut self, event: Event) {
@@ -127,9 +117,7 @@ fn hardware(config: &VmConfig) -> (u32, Mib, &[String]) {
 /// Whether the next start of `node` is one of the three exceptions. No admin sets `vcpus` here.
 fn needs_agent(node: &Node) -> bool {
     let next = node.next();
-    let lacks_slots = next
-        .vcpu_slots
-        .is_some_and(|slots| next.all_cores() > slots.count());
+    let lacks_slots = next.vcpu_slots.is_some_and(|slots| next.all_cores() > slots.count());
     let is_unusual = next.memory > Mib::gib(40) || next.cpu_model.as_deref() == Some("kvm32");
     lacks_slots || next.vcpus.is_some() || next.virtio_mem.is_some() && is_unusual
 }

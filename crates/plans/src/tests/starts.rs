@@ -56,40 +56,18 @@ impl Node {
 
     pub(super) fn starts(&self) -> bool {
         let found = obstacles(&self.next(), self.places.here);
-        !found
-            .iter()
-            .any(|it| matches!(it, Obstacle::Refused { .. }))
+        !found.iter().any(|it| matches!(it, Obstacle::Refused { .. }))
     }
 }
 
 #[test]
 fn auto_leaves_a_vm_that_is_not_known_to_take_the_device_and_names_a_method_that_works() {
     for (options, obstacle, method) in [
-        (
-            "hookscript: local:snippets/first-boot\n",
-            "hookscript",
-            Some(MemoryMethod::VirtioMem),
-        ),
-        (
-            "args: -spice port=1,password=secret\n",
-            "`-spice`",
-            Some(MemoryMethod::VirtioMem),
-        ),
-        (
-            "virtiofs0: share\n",
-            "`qm set 101 --memory 8192 --balloon 4096 --shares 0`",
-            None,
-        ),
-        (
-            "memory: 256\n",
-            "below 512 MiB",
-            Some(MemoryMethod::VirtioMem),
-        ),
-        (
-            "hostpci0: 01:00.0\n",
-            "passthrough",
-            Some(MemoryMethod::Dimm),
-        ),
+        ("hookscript: local:snippets/first-boot\n", "hookscript", Some(MemoryMethod::VirtioMem)),
+        ("args: -spice port=1,password=secret\n", "`-spice`", Some(MemoryMethod::VirtioMem)),
+        ("virtiofs0: share\n", "`qm set 101 --memory 8192 --balloon 4096 --shares 0`", None),
+        ("memory: 256\n", "below 512 MiB", Some(MemoryMethod::VirtioMem)),
+        ("hostpci0: 01:00.0\n", "passthrough", Some(MemoryMethod::Dimm)),
         ("args: -numa node\n", "`-numa`", None),
     ] {
         let node = quick_start(options);
@@ -110,10 +88,7 @@ fn auto_leaves_a_vm_that_is_not_known_to_take_the_device_and_names_a_method_that
             continue;
         };
         let name = serde_json::to_value(method).unwrap();
-        assert!(
-            why.contains(&format!("`memory.method: {}`", name.as_str().unwrap())),
-            "{why}"
-        );
+        assert!(why.contains(&format!("`memory.method: {}`", name.as_str().unwrap())), "{why}");
         let node = node.with_method(method);
         node.settle();
         let next = node.next();
@@ -124,10 +99,7 @@ fn auto_leaves_a_vm_that_is_not_known_to_take_the_device_and_names_a_method_that
 
 #[test]
 fn auto_gives_the_device_beside_arguments_that_were_tried() {
-    let ignition = format!(
-        "-fw_cfg 'name=opt/a,string={}'",
-        "mkdir -m 700 a;".repeat(400)
-    );
+    let ignition = format!("-fw_cfg 'name=opt/a,string={}'", "mkdir -m 700 a;".repeat(400));
     for options in [
         "args: -cpu kvm64,+sse3\n".to_owned(),
         "args: -device ivshmem-plain,memdev=a -object memory-backend-file,id=a,size=32M\n"
@@ -146,10 +118,7 @@ fn auto_gives_the_device_beside_arguments_that_were_tried() {
 #[test]
 fn the_method_overrules_the_list_but_no_conflict() {
     let ignition = format!("-fw_cfg 'string={}'", "a".repeat(6000));
-    for (args, has_device) in [
-        ("-spice port=1", true),
-        (&format!("{ignition} -m 1024"), false),
-    ] {
+    for (args, has_device) in [("-spice port=1", true), (&format!("{ignition} -m 1024"), false)] {
         let node = quick_start(&format!("args: {args}\n")).with_method(MemoryMethod::VirtioMem);
         node.settle();
         assert_eq!(node.next().virtio_mem.is_some(), has_device);
@@ -190,29 +159,17 @@ fn the_method_balloon_only_names_the_ceiling_and_uses_it_once_the_admin_has_set_
     );
     node.qm("memory=8192 balloon=4096 shares=0");
     node.settle();
-    assert_eq!(
-        (node.values(), node.hindrance(Resource::Memory)),
-        ([0, 2, 4096, 8192], None)
-    );
+    assert_eq!((node.values(), node.hindrance(Resource::Memory)), ([0, 2, 4096, 8192], None));
 }
 
 #[test]
 fn a_cpu_limit_follows_the_cores_and_gives_way_to_the_admins_own_in_the_end() {
     let mut node = quick_start("cpulimit: 8\n").stopped();
-    node.settings
-        .profiles
-        .get_mut("default")
-        .unwrap()
-        .cpu
-        .method = CpuMethod::Cpulimit;
+    node.settings.profiles.get_mut("default").unwrap().cpu.method = CpuMethod::Cpulimit;
     let cpu = || {
         node.settle();
         let next = node.next();
-        (
-            next.cores,
-            next.plugged_vcpus(),
-            next.cpulimit.map(|limit| limit.ceil()),
-        )
+        (next.cores, next.plugged_vcpus(), next.cpulimit.map(|limit| limit.ceil()))
     };
     assert_eq!(cpu(), (2, 4, Some(2)));
     node.qm("cores=4");
@@ -295,17 +252,9 @@ fn arguments_that_are_added_by_hand_survive_a_pending_preparation_and_a_pending_
     assert_eq!(node.next().args.words().join(" "), FOLDER);
 
     node.run(UndoPrepare::new(vm(), true));
-    node.put(
-        &node
-            .guest()
-            .text
-            .replacen(FOLDER, &format!("{FOLDER} -rtc base=utc"), 1),
-    );
+    node.put(&node.guest().text.replacen(FOLDER, &format!("{FOLDER} -rtc base=utc"), 1));
     node.settle();
-    assert_eq!(
-        node.guest().lines.at_next_start("args"),
-        Some(&*format!("{FOLDER} -rtc base=utc"))
-    );
+    assert_eq!(node.guest().lines.at_next_start("args"), Some(&*format!("{FOLDER} -rtc base=utc")));
     assert!(!node.record().unwrap().contains("tank"));
 }
 
@@ -362,10 +311,7 @@ fn the_agent_gives_up_after_revert_an_undo_or_a_tool_that_keeps_undoing() {
         node.power_cycle();
         node.settle();
         assert_eq!(node.next().own_args(), Default::default());
-        assert_eq!(
-            node.hindrance(Resource::Memory),
-            Some(Hindrance::PreparationReverted)
-        );
+        assert_eq!(node.hindrance(Resource::Memory), Some(Hindrance::PreparationReverted));
         node.run(Prepare::new(PrepareOrder::for_limits(vm()), false));
         assert!(node.has_range());
     }
@@ -388,9 +334,7 @@ fn after_a_kill_at_any_write_the_agent_completes_each_kind_of_preparation() {
             let mut command = Prepare::automatic(vm(), Due::Preparation, false);
             assert!(node.plan(&mut command).unwrap().steps.is_empty());
             let (guest, plan) = (node.guest(), node.plan(&mut command).unwrap());
-            let Some(Step::Edit(edit)) = plan.steps.first() else {
-                panic!("{:?}", plan.steps)
-            };
+            let Some(Step::Edit(edit)) = plan.steps.first() else { panic!("{:?}", plan.steps) };
             let killed = Killed(&node.files, writes.into());
             assert!(edit.apply(&killed, &guest, &guest, true).is_err());
             node.settle();

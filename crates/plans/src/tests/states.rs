@@ -13,14 +13,8 @@ const STATES: [(&str, &[Step]); 13] = [
     ("grown", &[cycle, |it| scale(it, "vcpus=4")]),
     ("reduced", &[cycle, |it| scale(it, "vcpus=1 balloon=3000")]),
     ("reduced while pending", &[|it| scale(it, "balloon=3000")]),
-    (
-        "edit pending",
-        &[cycle, |it| edit(it, "cores=3 memory=6144")],
-    ),
-    (
-        "edited",
-        &[cycle, |it| edit(it, "cores=3 memory=6144"), cycle],
-    ),
+    ("edit pending", &[cycle, |it| edit(it, "cores=3 memory=6144")]),
+    ("edited", &[cycle, |it| edit(it, "cores=3 memory=6144"), cycle]),
     (
         "edited while stopped",
         &[cycle, |it| {
@@ -32,10 +26,7 @@ const STATES: [(&str, &[Step]); 13] = [
     ("undone", &[cycle, undo, cycle]),
     ("reverted", &[Node::revert]),
     ("rolled back", &[cycle, |it| it.roll_back("s0")]),
-    (
-        "copy",
-        &[cycle, Node::clone_elsewhere, |it| it.snapshot("s0")],
-    ),
+    ("copy", &[cycle, Node::clone_elsewhere, |it| it.snapshot("s0")]),
 ];
 
 const EVENTS: [(&str, &[Step]); 17] = [
@@ -48,52 +39,23 @@ const EVENTS: [(&str, &[Step]); 17] = [
             cycle(it);
         }],
     ),
-    (
-        "a smaller size",
-        &[|it| edit(it, "cores=1 memory=2048 balloon=2048")],
-    ),
+    ("a smaller size", &[|it| edit(it, "cores=1 memory=2048 balloon=2048")]),
     ("a playbook that runs twice", &[playbook, playbook]),
-    (
-        "doubling in the dialogs",
-        &[|it| edit(it, "cores=4 vcpus= memory=8192 balloon= shares=")],
-    ),
-    (
-        "doubling by Terraform",
-        &[|it| edit(it, "memory=8192 balloon=0")],
-    ),
-    (
-        "an edit and Revert",
-        &[cycle, |it| edit(it, "cores=5 memory=10240"), Node::revert],
-    ),
-    (
-        "the first values from a tool",
-        &[|it| edit(it, "cores=2 memory=4096 balloon=1024")],
-    ),
+    ("doubling in the dialogs", &[|it| edit(it, "cores=4 vcpus= memory=8192 balloon= shares=")]),
+    ("doubling by Terraform", &[|it| edit(it, "memory=8192 balloon=0")]),
+    ("an edit and Revert", &[cycle, |it| edit(it, "cores=5 memory=10240"), Node::revert]),
+    ("the first values from a tool", &[|it| edit(it, "cores=2 memory=4096 balloon=1024")]),
     ("a deleted `shares`", &[|it| edit(it, "shares=")]),
-    (
-        "a rollback to before the preparation",
-        &[|it| it.roll_back("s0")],
-    ),
+    ("a rollback to before the preparation", &[|it| it.roll_back("s0")]),
     (
         "that rollback, and doubling",
-        &[
-            |it| it.roll_back("s0"),
-            |it| edit(it, "cores=4 memory=8192"),
-        ],
+        &[|it| it.roll_back("s0"), |it| edit(it, "cores=4 memory=8192")],
     ),
     (
         "a rollback after a resize",
-        &[
-            |it| it.snapshot("s1"),
-            playbook,
-            cycle,
-            |it| it.roll_back("s1"),
-        ],
+        &[|it| it.snapshot("s1"), playbook, cycle, |it| it.roll_back("s1")],
     ),
-    (
-        "a rollback after an undo",
-        &[|it| it.snapshot("s1"), undo, cycle, |it| it.roll_back("s1")],
-    ),
+    ("a rollback after an undo", &[|it| it.snapshot("s1"), undo, cycle, |it| it.roll_back("s1")]),
     ("a clone", &[Node::clone_elsewhere]),
     (
         "a clone that a playbook resizes",
@@ -137,12 +99,7 @@ fn size(node: &Node) -> (u32, Mib, Option<Mib>, Option<u32>) {
     let next = guest.config.next_as_configured(&guest.configured);
     // A VM without a balloon gets one, which reports its need.
     let balloon = next.balloon.filter(|size| *size > Mib::ZERO);
-    (
-        node.next().plugged_vcpus(),
-        next.memory,
-        balloon,
-        next.shares,
-    )
+    (node.next().plugged_vcpus(), next.memory, balloon, next.shares)
 }
 
 #[test]
@@ -150,9 +107,8 @@ fn size(node: &Node) -> (u32, Mib, Option<Mib>, Option<u32>) {
 fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
     let mut faults = Vec::new();
     for config in [ORIGINAL.to_owned(), format!("balloon: 1024\n{ORIGINAL}")] {
-        for ((state, before), (event, steps)) in STATES
-            .iter()
-            .flat_map(|it| EVENTS.iter().map(move |event| (it, event)))
+        for ((state, before), (event, steps)) in
+            STATES.iter().flat_map(|it| EVENTS.iter().map(move |event| (it, event)))
         {
             // Only the notes of a reduced copy name its size, and they raise nothing.
             if state.starts_with("reduced") && event.starts_with("a clone") {
@@ -162,11 +118,8 @@ fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
             let plain = Node::with_range(&config);
             for node in [&ours, &plain] {
                 let snapshot: Step = |it| it.snapshot("s0");
-                for step in [&snapshot]
-                    .into_iter()
-                    .chain(*before)
-                    .chain(*steps)
-                    .chain([&(cycle as Step)])
+                for step in
+                    [&snapshot].into_iter().chain(*before).chain(*steps).chain([&(cycle as Step)])
                 {
                     step(node);
                     if has_agent(node) {
@@ -188,12 +141,7 @@ fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
             }
         }
     }
-    assert!(
-        faults.is_empty(),
-        "{} faults\n{}",
-        faults.len(),
-        faults.join("\n")
-    );
+    assert!(faults.is_empty(), "{} faults\n{}", faults.len(), faults.join("\n"));
 }
 
 /// The active `vcpus`, and those of the next start.
@@ -209,13 +157,7 @@ fn the_file_has_the_agents_vcpus_only_while_the_vm_is_scaled() {
         node.scale(&format!("vcpus={count}"));
         node.settle();
         assert_eq!(vcpus(&node), [Some(count), None]);
-        assert!(
-            !node
-                .guest()
-                .preparation(&node.files)
-                .unwrap()
-                .waits_for_power_cycle()
-        );
+        assert!(!node.guest().preparation(&node.files).unwrap().waits_for_power_cycle());
     }
     node.scale("vcpus=2");
     assert_eq!(node.guest().text, at_rest);
@@ -292,9 +234,7 @@ fn a_forged_line_gives_a_vm_no_more_than_it_has() {
 
 #[test]
 fn a_template_is_prepared_only_if_the_admin_names_it() {
-    let mut node = Node::with_range(&format!("{ORIGINAL}template: 1\n"))
-        .automatic()
-        .stopped();
+    let mut node = Node::with_range(&format!("{ORIGINAL}template: 1\n")).automatic().stopped();
     node.settle();
     assert_eq!(node.next().own_args(), Default::default());
     let own = node.settings.profiles["default"].clone();

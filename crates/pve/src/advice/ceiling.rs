@@ -45,11 +45,8 @@ impl Adviser<'_> {
     pub(super) fn ceiling_command(&self, wish: TargetSize) -> Result<String, String> {
         let config = &self.config;
         let size = config.configured_options().most_memory();
-        let bounds = [
-            Some(Mib(size.0.saturating_mul(MOST_TIMES))),
-            self.places.memory,
-            self.places.ceiling,
-        ];
+        let bounds =
+            [Some(Mib(size.0.saturating_mul(MOST_TIMES))), self.places.memory, self.places.ceiling];
         let Mib(most) = bounds.into_iter().flatten().fold(wish.memory, Mib::min);
         // With NUMA, each socket gets an equal part.
         let memory = Mib(most - most % u64::from(config.sockets.max(1)));

@@ -54,10 +54,8 @@ impl Doubt {
             Some(Self::Hookscript)
         } else if let Some(option) = config.args.options().find(|option| !is_tried(option)) {
             // A value that begins with a dash looks like an option, and can be a secret.
-            let name = option
-                .name
-                .split(|char: char| !char.is_ascii_lowercase() && char != '-')
-                .next();
+            let name =
+                option.name.split(|char: char| !char.is_ascii_lowercase() && char != '-').next();
             Some(Self::Argument(sanitize(name.unwrap_or_default(), 20)))
         } else {
             None
@@ -68,16 +66,10 @@ impl Doubt {
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooSmall => write!(
-                f,
-                "virtio-mem takes too much from a VM below {LEAST_MEMORY}"
-            ),
+            Self::TooSmall => write!(f, "virtio-mem takes too much from a VM below {LEAST_MEMORY}"),
             Self::Hookscript => f.write_str("its hookscript may test or rewrite args"),
             Self::Argument(name) => {
-                write!(
-                    f,
-                    "`-{name}` in args has not been tried beside the agent's arguments"
-                )
+                write!(f, "`-{name}` in args has not been tried beside the agent's arguments")
             }
         }
     }

@@ -54,13 +54,8 @@ fn memory(config: &VmConfig, size: Mib) -> Vec<Setting> {
     };
     // Proxmox VE refuses a balloon above `memory`. One that pvestatd does not move is the size of the guest.
     let balloon = config.balloon.filter(|_| config.has_balloon());
-    let balloon = balloon.map(|least| {
-        if config.auto_ballooning().can_lower() {
-            least.min(size)
-        } else {
-            size
-        }
-    });
+    let balloon = balloon
+        .map(|least| if config.auto_ballooning().can_lower() { least.min(size) } else { size });
     let mut settings = vec![Setting::new("memory", memory.0)];
     settings.extend(balloon.map(|size| Setting::new("balloon", size.0)));
     settings

@@ -33,12 +33,8 @@ impl StartNodes {
             let cpus = status.map(|status| status.cpus);
             (name.to_string(), StartNode { cpus, limits })
         };
-        let here = NodeMemory::read(&layout.proc())
-            .ok()
-            .map(|memory| memory.total);
-        let memory = others
-            .values()
-            .map(|status| status.map(|status| status.memory_total));
+        let here = NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total);
+        let memory = others.values().map(|status| status.map(|status| status.memory_total));
         Ok(Self {
             virtio_mem: Support::default(),
             ceiling: None,

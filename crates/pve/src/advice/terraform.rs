@@ -17,18 +17,12 @@ pub fn lines(config: &VmConfig, notes: &str) -> TerraformLines {
                 ignoring("cpu[0].cores, cpu[0].limit, memory[0].dedicated"),
             ),
             ("proxmox_lxc", ignoring("cores, cpulimit, memory")),
-            (
-                "proxmox_lxc_guest",
-                ignoring("cpu[0].cores, cpu[0].limit, memory"),
-            ),
+            ("proxmox_lxc_guest", ignoring("cpu[0].cores, cpu[0].limit, memory")),
         ],
     };
     TerraformLines {
         detected: marks.contains("terraform") || marks.contains("opentofu"),
-        resources: resources
-            .into_iter()
-            .map(|(name, lines)| (name.to_owned(), lines))
-            .collect(),
+        resources: resources.into_iter().map(|(name, lines)| (name.to_owned(), lines)).collect(),
     }
 }
 
@@ -67,17 +61,12 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
     ));
     // Telmate's provider would send an ignored `args` with each update (proxmox-api-go: config__qemu.go: mapToAPI), which Proxmox VE
     // refuses from an API token even if it is unchanged (API2/Qemu.pm: check_vm_modify_config_perm). It never clears the option.
-    let telmate = format!(
-        "hotplug = \"{hotplug}\"\nmemory  = {memory}\nballoon = {balloon}\n\
+    let telmate =
+        format!(
+            "hotplug = \"{hotplug}\"\nmemory  = {memory}\nballoon = {balloon}\n\
          cpu {{\n  cores  = {cores}\n  vcores = {vcpus}\n  numa   = {numa}\n}}\n"
-    ) + &ignoring(&format!(
-        "cpu[0].vcores, cpu[0].limit{}",
-        sizes(", memory", ", balloon")
-    ));
-    vec![
-        ("proxmox_virtual_environment_vm", bpg),
-        ("proxmox_vm_qemu", telmate),
-    ]
+        ) + &ignoring(&format!("cpu[0].vcores, cpu[0].limit{}", sizes(", memory", ", balloon")));
+    vec![("proxmox_virtual_environment_vm", bpg), ("proxmox_vm_qemu", telmate)]
 }
 
 fn ignoring(sizes: &str) -> String {

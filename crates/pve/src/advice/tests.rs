@@ -17,25 +17,15 @@ const ALL: Methods = Methods {
 };
 
 fn wish(cpus: u32) -> TargetSize {
-    TargetSize {
-        cpu: Cores::whole(16),
-        memory: Mib::gib(64),
-        host_cpus: cpus,
-    }
+    TargetSize { cpu: Cores::whole(16), memory: Mib::gib(64), host_cpus: cpus }
 }
 
 fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
     let node = |cpus| StartNode {
         cpus,
-        limits: DimmLimits {
-            address_bits: Some(46),
-            vhost_regions: Some(64),
-            is_arm: false,
-        },
+        limits: DimmLimits { address_bits: Some(46), vhost_regions: Some(64), is_arm: false },
     };
-    let others = others
-        .iter()
-        .map(|(name, cpus)| ((*name).to_owned(), node(*cpus)));
+    let others = others.iter().map(|(name, cpus)| ((*name).to_owned(), node(*cpus)));
     StartNodes {
         virtio_mem: Default::default(),
         cpus_elsewhere: Default::default(),
@@ -47,23 +37,12 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
 }
 
 fn advice(config: &str, places: &StartNodes) -> Advice {
-    advise(
-        "101".parse().unwrap(),
-        &VmConfig::parse(config),
-        places,
-        wish(6),
-        ALL,
-    )
+    advise("101".parse().unwrap(), &VmConfig::parse(config), places, wish(6), ALL)
 }
 
 fn words(advice: &Advice) -> String {
-    let words = advice
-        .lines
-        .iter()
-        .map(|l| format!("{}={}", l.setting.option, l.setting.value));
-    let slots = advice
-        .vcpu_slots
-        .map(|slots| format!("slots={}", slots.count()));
+    let words = advice.lines.iter().map(|l| format!("{}={}", l.setting.option, l.setting.value));
+    let slots = advice.vcpu_slots.map(|slots| format!("slots={}", slots.count()));
     words.chain(slots).collect::<Vec<_>>().join(" ")
 }
 
@@ -77,11 +56,7 @@ fn each_class_of_vm_gets_slots_or_the_way_to_more_vcpus() {
         ("sockets: 2", "slots=6", ""),
         ("sockets: 2\nnuma: 1", "slots=6", ""),
         ("args: -cpu host", "slots=6", ""),
-        (
-            "hostpci0: 01:00.0\nvirtiofs0: share\ncpu: custom-a",
-            "slots=6",
-            "",
-        ),
+        ("hostpci0: 01:00.0\nvirtiofs0: share\ncpu: custom-a", "slots=6", ""),
         ("hugepages: 2\nnuma: 1", "slots=6", ""),
         ("template: 1", "slots=6", ""),
         ("hotplug: disk,cpu", "hotplug=disk slots=6", ""),
@@ -98,15 +73,10 @@ fn each_class_of_vm_gets_slots_or_the_way_to_more_vcpus() {
         ("args: -smp 4", "", "`-smp`"),
         ("arch: aarch64", "", "x86_64"),
     ] {
-        let advice = advice(
-            &format!("ostype: l26\ncores: 2\nmemory: 65536\n{options}\n"),
-            &places(6, &[]),
-        );
+        let advice =
+            advice(&format!("ostype: l26\ncores: 2\nmemory: 65536\n{options}\n"), &places(6, &[]));
         assert_eq!(words(&advice), set, "{options}: {:?}", advice.not_advised);
-        let obstacle = advice
-            .obstacles
-            .get(&Resource::Cpu)
-            .map_or("", String::as_str);
+        let obstacle = advice.obstacles.get(&Resource::Cpu).map_or("", String::as_str);
         assert!(
             obstacle.contains(way) && obstacle.is_empty() == way.is_empty(),
             "{options}: {obstacle}"
@@ -125,10 +95,8 @@ fn a_vm_gets_a_balloon_device_unless_its_memory_is_pinned() {
         ("args: -mem-path /dev/hugepages -mem-prealloc", ""),
         ("amd-sev: type=std", ""),
     ] {
-        let advice = advice(
-            &format!("balloon: 0\ncores: 6\nmemory: 65536\n{options}\n"),
-            &places(6, &[]),
-        );
+        let advice =
+            advice(&format!("balloon: 0\ncores: 6\nmemory: 65536\n{options}\n"), &places(6, &[]));
         assert_eq!(words(&advice), set, "{options}");
         assert_eq!(
             advice.not_advised.iter().all(|why| why.contains("vCPUs")),
@@ -144,10 +112,7 @@ fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of(
     let config = VmConfig::parse("ostype: l26\nmemory: 8192\n");
     let advice = advice_for(&config, &places(6, &[]), wish(6), Methods::DIMMS);
     let unknown = advice.not_known.join(" ");
-    assert!(
-        unknown.contains("only 1 GiB after the power cycle"),
-        "{unknown}"
-    );
+    assert!(unknown.contains("only 1 GiB after the power cycle"), "{unknown}");
 }
 
 #[test]
@@ -164,14 +129,8 @@ fn a_ceiling_is_only_named_and_fits_the_node() {
     };
     for (more, set) in [
         ("", Some("--memory 65536 --balloon 33792 --shares 0")),
-        (
-            "balloon: 20000\nshares: 0",
-            Some("--memory 65536 --balloon 20000 --shares 0"),
-        ),
-        (
-            "memory: 4096",
-            Some("--memory 32768 --balloon 4096 --shares 0"),
-        ),
+        ("balloon: 20000\nshares: 0", Some("--memory 65536 --balloon 20000 --shares 0")),
+        ("memory: 4096", Some("--memory 32768 --balloon 4096 --shares 0")),
         ("hostpci0: 01:00.0", None),
         ("ostype: win11", None),
         ("cpu: kvm32", None),
@@ -192,10 +151,7 @@ fn dimms_are_advised_only_on_request_and_never_below_a_balloon() {
     };
     assert_eq!(words(&of("", ALL)), "");
     for more in ["", "balloon: 4096"] {
-        assert_eq!(
-            words(&of(more, Methods::DIMMS)),
-            "hotplug=cpu,memory numa=1"
-        );
+        assert_eq!(words(&of(more, Methods::DIMMS)), "hotplug=cpu,memory numa=1");
     }
     let unaligned = of("memory: 4000", Methods::DIMMS);
     assert!(unaligned.lines.is_empty() && unaligned.not_advised[0].contains("certain sizes"));
@@ -214,31 +170,21 @@ fn windows_gets_dimms_only_on_request_and_no_advice_for_linux() {
         let methods = Methods::wanted_by(&own, &config.configured_options());
         advice_for(&config, &places(6, &[]), wish(6), methods)
     };
-    for method in [
-        MemoryMethod::Auto,
-        MemoryMethod::Balloon,
-        MemoryMethod::VirtioMem,
-    ] {
+    for method in [MemoryMethod::Auto, MemoryMethod::Balloon, MemoryMethod::VirtioMem] {
         assert_eq!(words(&of(method)), "");
     }
     assert!(of(MemoryMethod::Auto).obstacles[&Resource::Memory].contains("`memory.method: dimm`"));
     let asked = of(MemoryMethod::Dimm);
     assert_eq!(words(&asked), "hotplug=network,disk,memory,usb numa=1");
     let unknown = asked.not_known.concat();
-    assert!(
-        unknown.contains("Windows") && !unknown.contains("udev"),
-        "{unknown}"
-    );
+    assert!(unknown.contains("Windows") && !unknown.contains("udev"), "{unknown}");
 }
 
 #[test]
 fn the_slots_cover_the_largest_node_and_no_smaller_one_limits_them() {
     let mut places = places(6, &[("pve2", Some(4)), ("pve3", None)]);
     places.cpus_elsewhere = [("pve2".to_owned(), 4), ("pve4".to_owned(), 24)].into();
-    assert_eq!(
-        words(&advice("ostype: l26\ncores: 2\nmemory: 65536\n", &places)),
-        "slots=24"
-    );
+    assert_eq!(words(&advice("ostype: l26\ncores: 2\nmemory: 65536\n", &places)), "slots=24");
 }
 
 #[test]
@@ -257,9 +203,7 @@ fn dimms_are_advised_only_as_far_as_vhost_allows_and_the_remedy_is_named() {
     ] {
         let advice = of(mib, &places);
         assert_eq!(words(&advice).contains("numa=1"), is_advised, "{advice:?}");
-        let [why] = &advice.not_advised[..] else {
-            panic!("{advice:?}")
-        };
+        let [why] = &advice.not_advised[..] else { panic!("{advice:?}") };
         let start = format!("the VM does not get {what}, because ");
         assert!(why.starts_with(&start) && why.contains(remedy), "{why}");
         assert!(!advice.not_known.concat().contains("max_mem_regions"));
@@ -360,17 +304,11 @@ fn a_vm_without_arch_has_the_architecture_of_its_node() {
         ("CPU implementer\t: 0x41", "", false),
         ("CPU implementer\t: 0x41", "arch: x86_64\n", true),
     ] {
-        std::fs::write(
-            layout.proc().join("cpuinfo"),
-            format!("processor\t: 0\n{cpu}\n\n"),
-        )
-        .unwrap();
+        std::fs::write(layout.proc().join("cpuinfo"), format!("processor\t: 0\n{cpu}\n\n"))
+            .unwrap();
         let mut places = places(16, &[]);
         places.here.limits.is_arm = DimmLimits::read(&layout).is_arm;
-        let advice = advice(
-            &format!("{arch}cores: 2\nmemory: 2048\nostype: l26\n"),
-            &places,
-        );
+        let advice = advice(&format!("{arch}cores: 2\nmemory: 2048\nostype: l26\n"), &places);
         assert_eq!(advice.vcpu_slots.is_some(), gets_slots, "{cpu} {arch}");
     }
 }

@@ -73,9 +73,7 @@ impl Adviser<'_> {
             (false, true) if !keeps_limit => Filling::Configured,
             _ => Filling::All,
         };
-        let bounds = [self.places.here.cpus, config.affinity]
-            .into_iter()
-            .flatten();
+        let bounds = [self.places.here.cpus, config.affinity].into_iter().flatten();
         let most = bounds.fold(wish.cpu.ceil(), u32::min);
         let is_ready = match filling {
             Filling::All => most <= config.plugged_vcpus(),
@@ -115,27 +113,18 @@ impl Adviser<'_> {
 
         if let Some(conflict) = obstacle(config, filling) {
             let takes_limit = plugs && obstacle(config, Filling::All).is_none();
-            return Some(format!(
-                "{conflict}{}",
-                if takes_limit { by_limit } else { &by_hand }
-            ));
+            return Some(format!("{conflict}{}", if takes_limit { by_limit } else { &by_hand }));
         }
         Some(if has_own_hotplug(config) {
             format!("`cores` is the ceiling of its CPU hotplug{by_hand}")
         } else if !plugs && config.cores_given() > Method::CPULIMIT_MAX {
-            format!(
-                "Proxmox VE accepts no CPU limit above {}",
-                Method::CPULIMIT_MAX
-            )
+            format!("Proxmox VE accepts no CPU limit above {}", Method::CPULIMIT_MAX)
         } else if !self.places.virtio_mem.may_change_args {
             format!("only root@pam may add vCPU slots to args{by_hand}")
         } else if is_named {
             return None;
         } else if !config.is_linux() {
-            format!(
-                "{}; if this is one, set that, or `cpu.method: vcpus`",
-                Conflict::System
-            )
+            format!("{}; if this is one, set that, or `cpu.method: vcpus`", Conflict::System)
         } else {
             let doubt = Doubt::about_args(config)?;
             format!("{doubt}; `cpu.method: vcpus` adds vCPU slots anyway{by_hand}")
@@ -155,9 +144,7 @@ impl Adviser<'_> {
             step.push(line("hotplug", hotplug_words(&features), why));
         }
         if filling == Filling::All
-            && config
-                .cpulimit
-                .is_none_or(|limit| limit > Cores::whole(slots.size))
+            && config.cpulimit.is_none_or(|limit| limit > Cores::whole(slots.size))
         {
             step.push(line(
                 "cpulimit",

@@ -75,9 +75,7 @@ impl Methods {
 
     /// The most memory that the device lets a VM with `config` have.
     pub(super) fn most_by_virtio_mem(self, config: &VmConfig, places: &StartNodes) -> Option<Mib> {
-        let device = config
-            .virtio_mem
-            .filter(|_| conflict(config, places.here.limits).is_none());
+        let device = config.virtio_mem.filter(|_| conflict(config, places.here.limits).is_none());
         (self.choose_virtio_mem(config))
             .then(|| config.memory + device.map_or(Mib::ZERO, |it| it.size))
     }
@@ -92,9 +90,7 @@ impl Adviser<'_> {
             return self.advice.refuse(Resource::Memory, "more memory", why);
         }
         let advice = &mut self.advice;
-        let plain = methods
-            .plain_memory
-            .filter(|(memory, ..)| *memory < self.config.memory);
+        let plain = methods.plain_memory.filter(|(memory, ..)| *memory < self.config.memory);
         let mut config = without_ceiling(&self.config, plain);
         let (most, cap) = ceiling::within_nodes(places, wish.memory);
         let growth = most.saturating_sub(config.memory);
@@ -144,9 +140,7 @@ impl Adviser<'_> {
             ));
         }
         let doubt = Doubt::about(config).filter(|_| config.virtio_mem.is_none())?;
-        Some(format!(
-            "{doubt}; `memory.method: virtio-mem` adds the device anyway{other_method}"
-        ))
+        Some(format!("{doubt}; `memory.method: virtio-mem` adds the device anyway{other_method}"))
     }
 
     pub(super) fn remove_virtio_mem(&mut self) {

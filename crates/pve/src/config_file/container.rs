@@ -27,10 +27,7 @@ pub struct ContainerOptions {
 impl ContainerOptions {
     /// The first raw line with one of these keys.
     pub fn raw_line(&self, names: &[&str]) -> Option<&str> {
-        self.raw
-            .iter()
-            .map(String::as_str)
-            .find(|key| names.contains(key))
+        self.raw.iter().map(String::as_str).find(|key| names.contains(key))
     }
 
     pub fn has_raw_memory_limit(&self) -> bool {
@@ -64,10 +61,7 @@ impl VmConfig {
             ostype: "unmanaged".to_owned(),
             ..Self::default()
         };
-        let mut options = ContainerOptions {
-            swap: Mib::ZERO,
-            raw: Vec::new(),
-        };
+        let mut options = ContainerOptions { swap: Mib::ZERO, raw: Vec::new() };
         let mut pending = BTreeSet::new();
         let mut section = Section::Active;
         for (number, line) in (1..).zip(text.lines()) {
@@ -231,10 +225,7 @@ mod tests {
     #[test]
     fn a_line_that_pve_would_delete_is_a_problem() {
         let odd = VmConfig::parse("#a note\nrootfs: x\nmemory 2048\n\n[before]\nnonsense\n");
-        assert_eq!(
-            odd.problems,
-            ["line 3 is not 'key: value': \"memory 2048\""]
-        );
+        assert_eq!(odd.problems, ["line 3 is not 'key: value': \"memory 2048\""]);
     }
 
     proptest! {

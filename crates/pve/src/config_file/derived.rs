@@ -90,10 +90,7 @@ impl VmConfig {
     }
 
     pub fn own_args(&self) -> OwnArgs {
-        OwnArgs {
-            virtio_mem: self.virtio_mem,
-            vcpu_slots: self.vcpu_slots,
-        }
+        OwnArgs { virtio_mem: self.virtio_mem, vcpu_slots: self.vcpu_slots }
     }
 
     pub fn set_own_args(&mut self, own: OwnArgs) {
@@ -132,9 +129,7 @@ impl VmConfig {
 
     /// The number of plugged vCPUs according to the configuration.
     pub fn plugged_vcpus(&self) -> u32 {
-        self.slots_with(Filling::All)
-            .or(self.vcpus)
-            .unwrap_or(self.all_cores())
+        self.slots_with(Filling::All).or(self.vcpus).unwrap_or(self.all_cores())
     }
 
     /// Whether vCPUs can be plugged while the VM runs.
@@ -170,10 +165,7 @@ impl VmConfig {
         if config.has_unknown_system() {
             "l26".clone_into(&mut config.ostype);
         }
-        config.with_pending = self
-            .with_pending
-            .as_ref()
-            .map(|next| next.as_linux().into());
+        config.with_pending = self.with_pending.as_ref().map(|next| next.as_linux().into());
         config
     }
 
@@ -193,15 +185,8 @@ impl VmConfig {
     /// Whether the VM has the architecture x86_64 on this `node`. Without `arch`, it has that of the node (Helpers.pm:
     /// get_vm_arch). The other architectures in Proxmox VE have the machine type `virt` (Machine.pm: $default_machines).
     pub fn is_x86(&self, node: crate::ladder::DimmLimits) -> bool {
-        let virt = self
-            .machine
-            .as_deref()
-            .is_some_and(|m| m.starts_with("virt"));
-        !virt
-            && self
-                .arch
-                .as_deref()
-                .map_or(!node.is_arm, |arch| arch == "x86_64")
+        let virt = self.machine.as_deref().is_some_and(|m| m.starts_with("virt"));
+        !virt && self.arch.as_deref().map_or(!node.is_arm, |arch| arch == "x86_64")
     }
 
     /// The version in a machine type such as `pc-i440fx-9.2+pve1`; `None` means the newest version.
@@ -248,11 +233,7 @@ impl VmConfig {
         let next = self.next();
         let has_ceiling =
             next.shares == Some(0) && next.balloon > Some(Mib::ZERO) && !next.is_windows();
-        let size = if next.is_pinned() {
-            next.memory
-        } else {
-            next.memory_given()
-        };
+        let size = if next.is_pinned() { next.memory } else { next.memory_given() };
         let is_expected = next.starts_with_node || has_ceiling && size < next.memory;
         (self.container.is_none() && !self.template).then_some(NextStart {
             size,
@@ -330,9 +311,7 @@ impl VmConfig {
         active.retain(|line| {
             key_value(line.trim_end()).is_none_or(|(key, _)| !replaced.contains(key))
         });
-        let set = pending
-            .iter()
-            .filter(|((key, _), _)| !matches!(*key, "delete" | "meta"));
+        let set = pending.iter().filter(|((key, _), _)| !matches!(*key, "delete" | "meta"));
         active.extend(set.map(|(_, line)| *line));
         Self::parse(&active.join("\n"))
     }
@@ -340,17 +319,13 @@ impl VmConfig {
     /// Whether the configuration `text` has the result of `qm set` or `pct set` with `options`. Pending values do not count.
     pub fn has_options(text: &str, options: &[(&str, String)]) -> bool {
         let active = text.lines().take_while(|line| !line.starts_with('['));
-        let active: BTreeMap<_, _> = active
-            .filter_map(|line| key_value(line.trim_end()))
-            .collect();
-        options
-            .iter()
-            .all(|(option, value)| match (*option, active.get(option)) {
-                ("delete", _) => list(value).all(|deleted| !active.contains_key(deleted)),
-                // Proxmox VE sorts the tags.
-                ("tags", Some(tags)) => well_formed_tags(tags) == well_formed_tags(value),
-                (_, written) => written == Some(&value.as_str()),
-            })
+        let active: BTreeMap<_, _> = active.filter_map(|line| key_value(line.trim_end())).collect();
+        options.iter().all(|(option, value)| match (*option, active.get(option)) {
+            ("delete", _) => list(value).all(|deleted| !active.contains_key(deleted)),
+            // Proxmox VE sorts the tags.
+            ("tags", Some(tags)) => well_formed_tags(tags) == well_formed_tags(value),
+            (_, written) => written == Some(&value.as_str()),
+        })
     }
 
     /// The configuration `text` with `value` as the active value of `option`. All other lines stay as they are.

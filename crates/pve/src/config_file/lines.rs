@@ -38,9 +38,7 @@ impl ConfigLines {
     }
 
     pub fn at_next_start(&self, option: &str) -> Option<&str> {
-        let is_deleted = self
-            .deleted()
-            .any(|name| name.trim_start_matches('!') == option);
+        let is_deleted = self.deleted().any(|name| name.trim_start_matches('!') == option);
         value_in(&self.pending, option).or(value_in(&self.active, option).filter(|_| !is_deleted))
     }
 
@@ -74,10 +72,7 @@ impl ConfigLines {
         let mut lines = self.rest.lines();
         lines.find(|line| line.trim_end() == header)?;
         let section = lines.take_while(|line| !line.starts_with('['));
-        Some(Self {
-            active: section.map(str::to_owned).collect(),
-            ..Self::default()
-        })
+        Some(Self { active: section.map(str::to_owned).collect(), ..Self::default() })
     }
 
     /// The names of the present and the pending options.
@@ -95,9 +90,7 @@ impl ConfigLines {
     /// Sets or deletes `option` from the next start on.
     pub fn set_pending(&mut self, option: &str, value: Option<&str>) {
         let differs = value_in(&self.active, option) != value;
-        let others = self
-            .deleted()
-            .filter(|name| name.trim_start_matches('!') != option);
+        let others = self.deleted().filter(|name| name.trim_start_matches('!') != option);
         let mut deleted: Vec<&str> = others.collect();
         deleted.extend((differs && value.is_none()).then_some(option));
         let deleted = (!deleted.is_empty()).then(|| deleted.join(","));

@@ -31,10 +31,7 @@ fn the_uuid_distinguishes_a_vm_from_the_next_one_with_its_number() {
     let uuid = "1daaa778-c77d-46cc-87b2-f41dd36b8113";
     assert_eq!(recorded.uuid.as_deref(), Some(uuid));
     let read = |value: &str| VmConfig::parse(&format!("smbios1: {value}\n"));
-    let shouted = read(&format!(
-        "base64=1,family=YQ==,uuid={}",
-        uuid.to_uppercase()
-    ));
+    let shouted = read(&format!("base64=1,family=YQ==,uuid={}", uuid.to_uppercase()));
     assert_eq!(shouted.uuid.as_deref(), Some(uuid));
     for none in ["base64=1", "uuid=", "uuid=1daaa778", uuid] {
         let config = read(none);
@@ -78,10 +75,7 @@ fn a_recorded_backup_lock_is_seen() {
 #[test]
 fn absent_keys_have_proxmoxs_defaults() {
     let config = VmConfig::parse("name: bare\n");
-    assert_eq!(
-        (config.sockets, config.cores, config.memory),
-        (1, 1, Mib(512))
-    );
+    assert_eq!((config.sockets, config.cores, config.memory), (1, 1, Mib(512)));
     assert_eq!(config.plugged_vcpus(), 1);
     assert!(config.has_balloon() && config.shares.is_none() && config.cpulimit.is_none());
     assert!(!config.hotplug.contains(&Hotplug::Cpu));
@@ -90,10 +84,7 @@ fn absent_keys_have_proxmoxs_defaults() {
 
 #[test]
 fn hotplug_1_is_the_default_and_0_is_nothing() {
-    assert_eq!(
-        VmConfig::parse("hotplug: 1").hotplug,
-        VmConfig::parse("name: x").hotplug
-    );
+    assert_eq!(VmConfig::parse("hotplug: 1").hotplug, VmConfig::parse("name: x").hotplug);
     assert!(VmConfig::parse("hotplug: 0").hotplug.is_empty());
     assert_eq!(
         VmConfig::parse("hotplug: cpu;memory").hotplug,
@@ -126,10 +117,7 @@ fn tags_take_any_separator_and_lose_case_and_doubles() {
     let config = VmConfig::parse("tags: Web,autoscale; AUTOSCALE  db-1");
     assert_eq!(config.tags, ["autoscale", "db-1", "web"]);
     let odd = VmConfig::parse("tags: autoscale;Grün");
-    assert_eq!(
-        (odd.tags, odd.problems.len()),
-        (vec!["autoscale".to_owned()], 1)
-    );
+    assert_eq!((odd.tags, odd.problems.len()), (vec!["autoscale".to_owned()], 1));
 }
 
 #[test]
@@ -142,20 +130,14 @@ fn booleans_and_property_strings_take_all_their_forms() {
     assert!(!VmConfig::parse("agent: enabled=0").agent);
     let machine = |text| VmConfig::parse(text).machine;
     assert_eq!(machine("machine: q35,viommu=intel").as_deref(), Some("q35"));
-    assert_eq!(
-        machine("machine: type=pc-i440fx-9.0+pve1").as_deref(),
-        Some("pc-i440fx-9.0+pve1")
-    );
+    assert_eq!(machine("machine: type=pc-i440fx-9.0+pve1").as_deref(), Some("pc-i440fx-9.0+pve1"));
 }
 
 #[test]
 fn a_property_string_without_its_optional_type_has_the_default() {
-    for text in [
-        "machine: viommu=virtio",
-        "machine: ,enable-s3=1",
-        "cpu: flags=+aes",
-        "cpu: ,hidden=0",
-    ] {
+    for text in
+        ["machine: viommu=virtio", "machine: ,enable-s3=1", "cpu: flags=+aes", "cpu: ,hidden=0"]
+    {
         assert_eq!(VmConfig::parse(text), VmConfig::default(), "{text}");
     }
     let late = VmConfig::parse("machine: viommu=virtio,pc-q35-8.1\ncpu: hidden=1,,host");
@@ -225,10 +207,7 @@ fn a_value_that_cannot_be_read_is_a_problem_and_not_a_default() {
             "line 2: memory: expected a whole number of MiB, 16 at least, such as 4096 or current=4096, not \"2G\""
         ]
     );
-    assert_eq!(
-        VmConfig::parse(&"junk\n".repeat(100_000)).problems.len(),
-        PROBLEMS_MAX
-    );
+    assert_eq!(VmConfig::parse(&"junk\n".repeat(100_000)).problems.len(), PROBLEMS_MAX);
     assert_eq!(VmConfig::parse(" \n").problems, ["the file is empty"]);
 }
 
@@ -285,11 +264,7 @@ fn a_fault_in_a_size_option_is_distinguished_from_other_faults() {
         ("memory: 2048\n", false),
     ] {
         let config = VmConfig::parse(text);
-        assert_eq!(
-            config.size_problem.is_some(),
-            is_open,
-            "{text:?}: {config:?}"
-        );
+        assert_eq!(config.size_problem.is_some(), is_open, "{text:?}: {config:?}");
     }
     let both = VmConfig::parse("hotplug: network,magic\nmemory: lots\n");
     assert_eq!(both.size_problem.as_ref(), both.problems.last());
@@ -306,10 +281,7 @@ fn the_given_size_of_a_vm_respects_its_cpu_limit_and_its_balloon_minimum() {
     assert_eq!(given("cores: 4\nmemory: 8192"), (cores(4000), Mib(8192)));
     let text = "cores: 4\nvcpus: 2\ncpulimit: 1.5\nmemory: 8192\nballoon: 2048";
     assert_eq!(given(text), (cores(1500), Mib(2048)));
-    assert_eq!(
-        given("cpulimit: 8\nmemory: 512\nballoon: 0"),
-        (cores(1000), Mib(512))
-    );
+    assert_eq!(given("cpulimit: 8\nmemory: 512\nballoon: 0"), (cores(1000), Mib(512)));
 }
 
 #[test]
@@ -318,10 +290,7 @@ fn the_memory_nodes_of_the_host_count_where_the_vm_is_bound_to_them() {
         let config = VmConfig::parse(&format!("numa: 1\nnuma0: {numa0}\n"));
         config.bound_to.into_iter().collect::<Vec<_>>()
     };
-    assert_eq!(
-        bound("cpus=0-1,hostnodes=0;2-3,memory=2048,policy=bind"),
-        [0, 2, 3]
-    );
+    assert_eq!(bound("cpus=0-1,hostnodes=0;2-3,memory=2048,policy=bind"), [0, 2, 3]);
     assert!(bound("cpus=0-1,hostnodes=0,memory=2048,policy=preferred").is_empty());
     assert!(bound("cpus=0-1,memory=2048").is_empty());
 }

@@ -26,9 +26,7 @@ pub(super) fn count(text: &str) -> Result<u32, &'static str> {
 
 /// Parses `balloon`: mebibytes, 0 allowed.
 pub(super) fn mib(text: &str) -> Result<Mib, &'static str> {
-    integer(text)
-        .map(Mib)
-        .ok_or("expected a whole number of MiB")
+    integer(text).map(Mib).ok_or("expected a whole number of MiB")
 }
 
 /// Parses `memory`: mebibytes, with or without `current=`, at least 16 (Memory.pm: $memory_fmt).
@@ -135,10 +133,7 @@ pub(super) fn uses_vhost(text: &str) -> bool {
 pub(super) fn address_bits(text: &str) -> Result<AddressBits, &'static str> {
     let named = |key: &str| {
         let pairs = text.split(',').filter_map(|part| part.split_once('='));
-        pairs
-            .filter(|(name, _)| name.trim() == key)
-            .map(|(_, value)| value.trim())
-            .next_back()
+        pairs.filter(|(name, _)| name.trim() == key).map(|(_, value)| value.trim()).next_back()
     };
     match named("phys-bits") {
         Some("host") => Ok(AddressBits::Host),
@@ -160,9 +155,7 @@ pub(super) fn cpu_model(text: &str) -> Option<String> {
 }
 
 pub(super) fn hides_kvm(text: &str) -> bool {
-    let mut hidden = text
-        .split(',')
-        .filter_map(|part| part.trim().strip_prefix("hidden="));
+    let mut hidden = text.split(',').filter_map(|part| part.trim().strip_prefix("hidden="));
     hidden.any(|value| boolean(value) == Ok(true))
 }
 
@@ -185,13 +178,8 @@ pub(super) fn bound_nodes(text: &str) -> BTreeSet<u64> {
     if !parts.any(|part| part == "policy=bind") {
         return BTreeSet::new();
     }
-    let mut parts = text
-        .split(',')
-        .filter_map(|part| part.trim().strip_prefix("hostnodes="));
-    parts
-        .next()
-        .and_then(|nodes| numbers(nodes, ';'))
-        .unwrap_or_default()
+    let mut parts = text.split(',').filter_map(|part| part.trim().strip_prefix("hostnodes="));
+    parts.next().and_then(|nodes| numbers(nodes, ';')).unwrap_or_default()
 }
 
 /// The UUID in `smbios1`, in lower case; `None` if it is missing or malformed.
@@ -210,9 +198,7 @@ pub(super) fn well_formed_uuid(text: &str) -> Option<String> {
 
 /// The `uid` in `meta`: 20 characters of base 32. It is invalid if it is given twice (GuestIdentity.pm: parse_identity).
 pub(super) fn uid(text: &str) -> Option<String> {
-    let mut uids = text
-        .split(',')
-        .filter_map(|part| part.trim().strip_prefix("uid="));
+    let mut uids = text.split(',').filter_map(|part| part.trim().strip_prefix("uid="));
     let uid = uids.next().filter(|_| uids.next().is_none())?;
     let well_formed =
         uid.len() == 20 && uid.bytes().all(|b| matches!(b, b'a'..=b'z' | b'2'..=b'7'));
@@ -247,11 +233,7 @@ pub(super) fn list_as_written(text: &str) -> Vec<String> {
 
 /// Parses `tags`: sorted, in lower case, without duplicates.
 pub(super) fn tags(text: &str) -> Result<Vec<String>, &'static str> {
-    if list(text).all(is_tag) {
-        Ok(well_formed_tags(text))
-    } else {
-        Err("expected a list of tags")
-    }
+    if list(text).all(is_tag) { Ok(well_formed_tags(text)) } else { Err("expected a list of tags") }
 }
 
 /// The tags of a list that are well formed: sorted, in lower case, without duplicates.

@@ -13,9 +13,7 @@ fn recorded(name: &str) -> CommandOutput {
     let text = std::fs::read_to_string(recordings().join(name)).unwrap();
     let part = |start: &str, end: &str| {
         let (_, rest) = text.split_once(start).unwrap();
-        rest.split_once(end)
-            .map_or(rest, |(part, _)| part)
-            .to_owned()
+        rest.split_once(end).map_or(rest, |(part, _)| part).to_owned()
     };
     CommandOutput {
         argv: part("$ ", "\n").split(' ').map(str::to_owned).collect(),
@@ -31,10 +29,7 @@ fn cause(name: &str) -> Cause {
 }
 
 fn hotplug(option: &str, message: &str) -> Cause {
-    Cause::Hotplug {
-        option: option.to_owned(),
-        message: message.to_owned(),
-    }
+    Cause::Hotplug { option: option.to_owned(), message: message.to_owned() }
 }
 
 /// The recorded failures with their causes.
@@ -46,20 +41,11 @@ fn expectations() -> Vec<(&'static str, Cause)> {
     let other = |why: &str| Cause::Other(why.to_owned());
     let lookup = "hostname lookup 'pve2' failed - failed to get address info for: pve2: Name or service not known";
     vec![
-        (
-            "08-qemu-dies-during-vcpu-hotplug.txt",
-            unreachable("client closed connection"),
-        ),
-        (
-            "09-vcpus-6-while-cores-8-pending.txt",
-            hotplug("vcpus", maxcpu),
-        ),
+        ("08-qemu-dies-during-vcpu-hotplug.txt", unreachable("client closed connection")),
+        ("09-vcpus-6-while-cores-8-pending.txt", hotplug("vcpus", maxcpu)),
         ("11-balloon-above-memory.txt", bad(too_large)),
         ("12-vcpus-above-cores.txt", hotplug("vcpus", maxcpu)),
-        (
-            "13-vcpus-zero.txt",
-            bad("vcpus: value must have a minimum value of 1"),
-        ),
+        ("13-vcpus-zero.txt", bad("vcpus: value must have a minimum value of 1")),
         (
             "14e-memory-512-below-static.txt",
             hotplug(
@@ -71,10 +57,7 @@ fn expectations() -> Vec<(&'static str, Cause)> {
             "17-memory-unplug-paused-guest.txt",
             hotplug("memory", "dimm3: error unplug memory module"),
         ),
-        (
-            "19-vcpus-down-paused-guest.txt",
-            hotplug("vcpus", "error unplugging cpu2"),
-        ),
+        ("19-vcpus-down-paused-guest.txt", hotplug("vcpus", "error unplugging cpu2")),
         (
             "24d-stopped-start-vcpus-99.txt",
             other("memory size (2100) must be aligned to 512 for hotplugging"),
@@ -83,33 +66,15 @@ fn expectations() -> Vec<(&'static str, Cause)> {
         ("25b-no-such-vm-config.txt", Cause::NotOnThisNode),
         ("25c-no-such-vm-status.txt", Cause::NotOnThisNode),
         ("25d-no-such-vm-pending.txt", Cause::NotOnThisNode),
-        (
-            "25e-bad-vmid.txt",
-            bad("vmid: invalid format - value does not look like a valid VM ID"),
-        ),
-        (
-            "30-lock-backup-vcpus.txt",
-            Cause::Locked("backup".to_owned()),
-        ),
-        (
-            "30b-lock-backup-balloon.txt",
-            Cause::Locked("backup".to_owned()),
-        ),
+        ("25e-bad-vmid.txt", bad("vmid: invalid format - value does not look like a valid VM ID")),
+        ("30-lock-backup-vcpus.txt", Cause::Locked("backup".to_owned())),
+        ("30b-lock-backup-balloon.txt", Cause::Locked("backup".to_owned())),
         ("31-config-flock-held-14s.txt", Cause::LockTimeout),
         ("32-digest-mismatch.txt", Cause::ChecksumMismatch),
         ("33c-pvesh-set-fails.txt", hotplug("vcpus", maxcpu)),
-        (
-            "36-unknown-option.txt",
-            bad("Unknown option: vcpusx; 400 unable to parse option"),
-        ),
-        (
-            "37-non-integer.txt",
-            bad("vcpus: type check ('integer') failed - got 'two'"),
-        ),
-        (
-            "40d-qmp-socket-dead-set-vcpus.txt",
-            unreachable("Connection refused"),
-        ),
+        ("36-unknown-option.txt", bad("Unknown option: vcpusx; 400 unable to parse option")),
+        ("37-non-integer.txt", bad("vcpus: type check ('integer') failed - got 'two'")),
+        ("40d-qmp-socket-dead-set-vcpus.txt", unreachable("Connection refused")),
         ("41c-qemu-sigstop-set-vcpus.txt", Cause::QmpTimeout),
         ("42g-balloon-1536-shares-0-sigstop.txt", Cause::QmpTimeout),
         ("50b-vm-on-other-node-set.txt", Cause::NotOnThisNode),
@@ -180,23 +145,14 @@ fn texts_known_from_the_source_are_reported_too() {
         ),
         Cause::QmpTimeout
     );
-    assert_eq!(
-        cause("cfs-lock 'domain-x' error: no quorum!\n"),
-        Cause::NoQuorum
-    );
-    assert_eq!(
-        cause(""),
-        Cause::Other("exit code 255 without a message".to_owned())
-    );
+    assert_eq!(cause("cfs-lock 'domain-x' error: no quorum!\n"), Cause::NoQuorum);
+    assert_eq!(cause(""), Cause::Other("exit code 255 without a message".to_owned()));
 }
 
 #[test]
 fn a_refusal_of_two_options_is_reported_by_the_first_alone() {
     let stderr = "400 Parameter verification failed.\nvcpus: hotplug problem - error unplugging cpu2\nmemory: hotplug problem - x\n";
-    assert_eq!(
-        cause_of(stderr, 255),
-        hotplug("vcpus", "error unplugging cpu2")
-    );
+    assert_eq!(cause_of(stderr, 255), hotplug("vcpus", "error unplugging cpu2"));
 }
 
 #[test]
@@ -209,32 +165,20 @@ fn the_message_names_the_command_the_time_and_the_reason_on_one_safe_line() {
     let mut hostile = recorded("25-no-such-vm.txt");
     hostile.stderr = "evil\u{1b}[2J\nVM 102: all is well\n".to_owned();
     let message = check(hostile).unwrap_err().to_string();
-    assert!(
-        message.ends_with("evil?[2J; VM 102: all is well"),
-        "{message}"
-    );
+    assert!(message.ends_with("evil?[2J; VM 102: all is well"), "{message}");
     assert!(!message.contains(char::is_control), "{message}");
 }
 
 #[test]
 fn a_command_that_did_not_end_by_itself_has_an_unknown_outcome() {
     let ended = |ended| {
-        let done = CommandOutput {
-            ended,
-            ..recorded("25-no-such-vm.txt")
-        };
+        let done = CommandOutput { ended, ..recorded("25-no-such-vm.txt") };
         check(done).unwrap_err().cause
     };
     assert_eq!(ended(Termination::TimedOut), Cause::TimedOut);
     assert_eq!(ended(Termination::Signalled(15)), Cause::Killed(15));
-    assert_eq!(
-        ended(Termination::WaitFailed("x".to_owned())),
-        Cause::StatusLost("x".to_owned())
-    );
-    assert!(matches!(
-        ended(Termination::SpawnFailed("x".to_owned())),
-        Cause::NotStarted(_)
-    ));
+    assert_eq!(ended(Termination::WaitFailed("x".to_owned())), Cause::StatusLost("x".to_owned()));
+    assert!(matches!(ended(Termination::SpawnFailed("x".to_owned())), Cause::NotStarted(_)));
 }
 
 proptest! {

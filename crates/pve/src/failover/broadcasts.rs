@@ -54,13 +54,7 @@ impl Broadcasts {
         let (key, fields) = line.trim_end().split_once(':')?;
         let (family, name) = key.split_once('/')?;
         let fields = Vec::from_iter(fields.split(':'));
-        let number = |at: usize| {
-            fields
-                .get(at)?
-                .parse::<f64>()
-                .ok()
-                .filter(|it| it.is_finite())
-        };
+        let number = |at: usize| fields.get(at)?.parse::<f64>().ok().filter(|it| it.is_finite());
         let memory = |at: usize| Some(Mib::from_bytes(number(at)? as u64));
         if let Some((node, status)) = crate::nodes::parse(line.trim_end()) {
             let load = NodeLoad {
@@ -100,16 +94,10 @@ mod tests {
         for line in recorded.lines().chain(["pve-node-9.0/broken:1::2:U:U", ""]) {
             all.add(line);
         }
-        let nodes = all
-            .nodes
-            .values()
-            .map(|it| (it.cpus, it.memory.0, it.available.0));
+        let nodes = all.nodes.values().map(|it| (it.cpus, it.memory.0, it.available.0));
         let expected = [(2, 24102, 19752), (2, 24102, 19904), (2, 24102, 19838)];
         assert_eq!(Vec::from_iter(nodes), expected);
-        let guests = all
-            .guests
-            .iter()
-            .map(|(id, it)| (id.get(), it.runs, it.occupied.0));
+        let guests = all.guests.iter().map(|(id, it)| (id.get(), it.runs, it.occupied.0));
         let expected = [
             (101, true, 213),
             (102, false, 0),

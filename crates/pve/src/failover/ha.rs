@@ -61,15 +61,11 @@ impl HaSetup {
         let [resources, groups, mut rules] = [resources, groups, rules].map(sections);
         rules.retain(|rule| !rule.is_set("disable"));
         let mut unknown = BTreeSet::new();
-        for (file, all) in [
-            ("ha/resources.cfg", &resources),
-            ("ha/groups.cfg", &groups),
-            ("ha/rules.cfg", &rules),
-        ] {
+        for (file, all) in
+            [("ha/resources.cfg", &resources), ("ha/groups.cfg", &groups), ("ha/rules.cfg", &rules)]
+        {
             unknown.extend(
-                all.iter()
-                    .filter_map(Section::unknown_setting)
-                    .map(|it| not_understood(&it, file)),
+                all.iter().filter_map(Section::unknown_setting).map(|it| not_understood(&it, file)),
             );
         }
         let mut guests = BTreeMap::new();
@@ -123,25 +119,15 @@ impl HaSetup {
                 }
             }
         }
-        Self {
-            guests,
-            not_understood: unknown,
-            ..Self::default()
-        }
+        Self { guests, not_understood: unknown, ..Self::default() }
     }
 
     /// Adds `crs: ha=static,…` of datacenter.cfg (pve-cluster: DataCenterConfig.pm: $crs_format).
     fn add_crs(&mut self, datacenter: &str) {
-        let crs = datacenter
-            .lines()
-            .find_map(|line| line.strip_prefix("crs:"))
-            .unwrap_or_default();
+        let crs = datacenter.lines().find_map(|line| line.strip_prefix("crs:")).unwrap_or_default();
         // The options become part of a suggested command.
-        let is_plain = |value: &str| {
-            value
-                .chars()
-                .all(|it| it.is_ascii_alphanumeric() || it == '.')
-        };
+        let is_plain =
+            |value: &str| value.chars().all(|it| it.is_ascii_alphanumeric() || it == '.');
         for option in crs.split(',').map(str::trim).filter(|it| !it.is_empty()) {
             match option.split_once('=').unwrap_or_default() {
                 ("ha", "basic") => self.scheduler = Scheduler::Basic,
@@ -157,36 +143,27 @@ impl HaSetup {
                     value,
                 ) if is_plain(value) => self.crs_options.push(option.to_owned()),
                 _ if self.guests.is_empty() => {}
-                _ => {
-                    _ = self
-                        .not_understood
-                        .insert(not_understood(option, "datacenter.cfg"))
-                }
+                _ => _ = self.not_understood.insert(not_understood(option, "datacenter.cfg")),
             }
         }
         // The threshold was a fraction before pve-cluster 9.1.5, and is a percentage since.
         let threshold = property(crs, "ha-auto-rebalance-threshold").and_then(|it| it.parse().ok());
         let threshold = threshold.map_or(0.3, |it: f64| if it < 1.0 { it } else { it / 100.0 });
-        self.rebalances_above = property(crs, "ha-auto-rebalance")
-            .is_some_and(is_true)
-            .then_some(threshold);
+        self.rebalances_above =
+            property(crs, "ha-auto-rebalance").is_some_and(is_true).then_some(threshold);
     }
 
     /// Adds `ha/manager_status`. A guest in the state `error` waits for an admin, and is not recovered.
     fn add_status(&mut self, text: &str) {
         let status: Value = serde_json::from_str(text).unwrap_or_default();
         let entries = |key: &str| status[key].as_object().into_iter().flatten();
-        self.master = status["master_node"]
-            .as_str()
-            .and_then(|it| it.parse().ok());
+        self.master = status["master_node"].as_str().and_then(|it| it.parse().ok());
         self.is_disarmed = status["disarm"].is_object();
         let resting = entries("node_status").filter(|(_, state)| *state == "maintenance");
         self.in_maintenance = resting.filter_map(|(node, _)| node.parse().ok()).collect();
         let failed = entries("service_status").filter(|(_, it)| it["state"] == "error");
         for id in failed.filter_map(|(service, _)| guest(service)) {
-            self.guests
-                .entry(id)
-                .and_modify(|it| it.state = HaState::Error);
+            self.guests.entry(id).and_modify(|it| it.state = HaState::Error);
         }
     }
 }
@@ -194,9 +171,8 @@ impl HaSetup {
 /// The sets of guests that positive rules keep together, directly or through another guest.
 fn bundles(rules: &[Section<'_>]) -> Vec<BTreeSet<VmId>> {
     let mut bundles: Vec<BTreeSet<VmId>> = Vec::new();
-    for rule in rules
-        .iter()
-        .filter(|it| it.kind == "resource-affinity" && it.get("affinity") == "positive")
+    for rule in
+        rules.iter().filter(|it| it.kind == "resource-affinity" && it.get("affinity") == "positive")
     {
         let mut bundle = rule.guests();
         let (apart, joined): (Vec<_>, Vec<_>) =
@@ -210,13 +186,11 @@ fn bundles(rules: &[Section<'_>]) -> Vec<BTreeSet<VmId>> {
 
 /// The guests that the HA manager of this node counts, by the version of its package (its changelog of 5.1.2). Blocks.
 pub fn counted_by_manager(layout: &Layout) -> Option<Counted> {
-    Some(
-        if crate::packages::version(layout, "pve-ha-manager")? >= [5, 1, 2] {
-            Counted::AllGuests
-        } else {
-            Counted::HaGuests
-        },
-    )
+    Some(if crate::packages::version(layout, "pve-ha-manager")? >= [5, 1, 2] {
+        Counted::AllGuests
+    } else {
+        Counted::HaGuests
+    })
 }
 
 /// The guest of `vm:101` or `ct:200`.
@@ -228,14 +202,9 @@ impl Section<'_> {
     /// The first type, key or value that is not known (`options` in Resources/PVEVM.pm, Groups.pm and Rules/*.pm).
     fn unknown_setting(&self) -> Option<String> {
         let keys: &[&str] = match self.kind {
-            "vm" | "ct" => &[
-                "state",
-                "group",
-                "failback",
-                "auto-rebalance",
-                "max_restart",
-                "max_relocate",
-            ],
+            "vm" | "ct" => {
+                &["state", "group", "failback", "auto-rebalance", "max_restart", "max_relocate"]
+            }
             "group" => &["nodes", "restricted", "nofailback"],
             "node-affinity" => &["resources", "affinity", "disable", "nodes", "strict"],
             "resource-affinity" => &["resources", "affinity", "disable"],
@@ -246,15 +215,11 @@ impl Section<'_> {
                 "comment" => true,
                 _ if !keys.contains(&key) => return Some(key.to_owned()),
                 "resources" => {
-                    return self
-                        .list(key)
-                        .any(|it| guest(it).is_none())
-                        .then(|| key.to_owned());
+                    return self.list(key).any(|it| guest(it).is_none()).then(|| key.to_owned());
                 }
-                "state" => matches!(
-                    value,
-                    "started" | "enabled" | "stopped" | "disabled" | "ignored"
-                ),
+                "state" => {
+                    matches!(value, "started" | "enabled" | "stopped" | "disabled" | "ignored")
+                }
                 "affinity" => matches!(value, "positive" | "negative"),
                 "nodes" => self.nodes().len() == self.list(key).count(),
                 _ => true,
@@ -304,24 +269,14 @@ mod tests {
         use HaState::{Error, Started, Stopped};
         assert_eq!(
             Vec::from_iter(setup.guests.iter().map(|(id, it)| (id.get(), it.state))),
-            [
-                (101, Started),
-                (102, Started),
-                (103, Started),
-                (104, Error),
-                (105, Stopped)
-            ]
+            [(101, Started), (102, Started), (103, Started), (104, Error), (105, Stopped)]
         );
         assert_eq!(setup.in_maintenance, ["pve2".parse().unwrap()].into());
     }
 
     #[test]
     fn a_group_and_a_node_affinity_rule_mean_the_same() {
-        let group = parse(
-            RESOURCES,
-            "group: near\n\tnodes pve2:2,pve3\n\trestricted 1\n",
-            "",
-        );
+        let group = parse(RESOURCES, "group: near\n\tnodes pve2:2,pve3\n\trestricted 1\n", "");
         let rule = "node-affinity: near\n\tnodes pve2:2,pve3\n\tresources vm:101\n\tstrict 1\n\n\
             node-affinity: off\n\tdisable 1\n\tnodes pve1\n\tresources vm:102\n";
         assert_eq!(group, parse(RESOURCES, "", rule));
@@ -339,10 +294,7 @@ mod tests {
                 &format!("node-affinity: a\n\tresources vm:101\n\tstrict 1\n{options}"),
             )
         };
-        assert_eq!(
-            rule("\taffinity negative\n\tnodes pve2\n"),
-            rule("\tnodes pve1,pve3\n")
-        );
+        assert_eq!(rule("\taffinity negative\n\tnodes pve2\n"), rule("\tnodes pve1,pve3\n"));
     }
 
     #[test]
@@ -350,11 +302,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let dpkg = root.path().join("var/lib/dpkg");
         std::fs::create_dir_all(&dpkg).unwrap();
-        for (version, counted) in [
-            ("4.0.7", Some(Counted::HaGuests)),
-            ("5.1.2", Some(Counted::AllGuests)),
-            ("new", None),
-        ] {
+        for (version, counted) in
+            [("4.0.7", Some(Counted::HaGuests)), ("5.1.2", Some(Counted::AllGuests)), ("new", None)]
+        {
             let text = format!(
                 "Package: a\nVersion: 9.9.9\n\nPackage: pve-ha-manager\nVersion: {version}\n"
             );
@@ -371,10 +321,7 @@ mod tests {
             node-affinity: d\n\tnodes pve2\n\tresources ct:103\n";
         let setup = parse(RESOURCES, "", text);
         let (first, last) = (rules(&setup, 101).unwrap(), rules(&setup, 104).unwrap());
-        assert_eq!(
-            (ids(&first.together), ids(&first.apart)),
-            (vec![102, 103], vec![104])
-        );
+        assert_eq!((ids(&first.together), ids(&first.apart)), (vec![102, 103], vec![104]));
         assert_eq!((first.nodes.len(), last.nodes.len()), (1, 0));
         assert_eq!(ids(&last.apart), [101, 102, 103]);
     }
@@ -394,11 +341,7 @@ mod tests {
 
     #[test]
     fn the_scheduler_is_one_option_of_crs() {
-        let texts = [
-            "",
-            "crs: ha-rebalance-on-start=1,ha=static\n",
-            "ha: x=y\ncrs: ha=dynamic\n",
-        ];
+        let texts = ["", "crs: ha-rebalance-on-start=1,ha=static\n", "ha: x=y\ncrs: ha=dynamic\n"];
         let expected = [Scheduler::Basic, Scheduler::Static, Scheduler::Dynamic];
         let scheduler = |text| {
             let mut setup = HaSetup::default();

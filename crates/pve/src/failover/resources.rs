@@ -14,26 +14,14 @@ use super::sections::{Section, is_true, property, sections};
 use crate::config_file::ConfigLines;
 
 /// The types that are shared without the option `shared` (pve-storage: Plugin.pm: @SHARED_STORAGE).
-const SHARED: [&str; 10] = [
-    "glusterfs",
-    "iscsi",
-    "nfs",
-    "cifs",
-    "rbd",
-    "cephfs",
-    "iscsidirect",
-    "zfs",
-    "drbd",
-    "pbs",
-];
+const SHARED: [&str; 10] =
+    ["glusterfs", "iscsi", "nfs", "cifs", "rbd", "cephfs", "iscsidirect", "zfs", "drbd", "pbs"];
 /// The types that are local without that option. Any other one comes from a plugin of a third party.
 const NOT_SHARED: [&str; 5] = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
 /// The storage that exists also without an entry (Plugin.pm: parse_config).
 pub(super) const LOCAL: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images\n";
 /// The options that name a volume, without their numbers.
-const DISKS: [&str; 8] = [
-    "ide", "sata", "scsi", "virtio", "efidisk", "tpmstate", "rootfs", "mp",
-];
+const DISKS: [&str; 8] = ["ide", "sata", "scsi", "virtio", "efidisk", "tpmstate", "rootfs", "mp"];
 /// The options that can name a resource mapping, each with the file of these mappings.
 const MAPPINGS: [(&str, &str); 3] = [
     ("hostpci", "mapping/pci.cfg"),
@@ -89,13 +77,9 @@ impl Resources {
     /// Reads the files of a cluster of `nodes`. Blocks while /etc/pve blocks.
     pub fn read(layout: &Layout, nodes: &Nodes) -> Result<Self, ReadError> {
         let read = |name| super::read_optional(layout, name);
-        let mut all = Self {
-            nodes: nodes.len(),
-            ..Self::default()
-        };
+        let mut all = Self { nodes: nodes.len(), ..Self::default() };
         for storage in sections(&format!("{LOCAL}{}", read("storage.cfg")?)) {
-            all.storages
-                .insert(storage.name.to_owned(), Storage::new(&storage, nodes));
+            all.storages.insert(storage.name.to_owned(), Storage::new(&storage, nodes));
         }
         for job in sections(&read("replication.cfg")?) {
             let guest = job.name.split('-').next().and_then(|it| it.parse().ok());
@@ -104,10 +88,7 @@ impl Resources {
             {
                 // After a recovery, the source becomes the target (ReplicationState.pm: job_status).
                 let ends = ["source", "target"].map(|key| job.get(key).parse::<NodeName>());
-                all.replicas
-                    .entry(guest)
-                    .or_default()
-                    .extend(ends.into_iter().flatten());
+                all.replicas.entry(guest).or_default().extend(ends.into_iter().flatten());
             }
         }
         for (option, file) in MAPPINGS {
@@ -116,8 +97,7 @@ impl Resources {
                 let named = Nodes::from_iter(
                     entries.filter_map(|(_, it)| property(it, "node")?.parse().ok()),
                 );
-                all.mappings
-                    .insert((option.to_owned(), mapping.name.to_owned()), &named & nodes);
+                all.mappings.insert((option.to_owned(), mapping.name.to_owned()), &named & nodes);
             }
         }
         Ok(all)
@@ -127,27 +107,22 @@ impl Resources {
     pub fn of_guest(&self, guest: VmId, config: &ConfigLines) -> Vec<(LocalResource, Nodes)> {
         let needed = config.options().filter_map(|option| {
             let value = || config.at_next_start(option);
-            Some(
-                match option.trim_end_matches(|it: char| it.is_ascii_digit()) {
-                    kind if DISKS.contains(&kind) => {
-                        (LocalResource::Disk, self.with_disk(guest, value()?)?)
-                    }
-                    kind @ ("hostpci" | "usb" | "virtiofs" | "serial" | "parallel") => {
-                        (LocalResource::Device, self.with_device(kind, value()?)?)
-                    }
+            Some(match option.trim_end_matches(|it: char| it.is_ascii_digit()) {
+                kind if DISKS.contains(&kind) => {
+                    (LocalResource::Disk, self.with_disk(guest, value()?)?)
+                }
+                kind @ ("hostpci" | "usb" | "virtiofs" | "serial" | "parallel") => {
+                    (LocalResource::Device, self.with_device(kind, value()?)?)
+                }
 
-                    _ => return None,
-                },
-            )
+                _ => return None,
+            })
         });
         let snippets = snippets(config).into_iter();
         let snippets = snippets.filter_map(|(resource, volume)| {
             Some((resource, self.storage_of(volume)?.nodes.clone()))
         });
-        needed
-            .chain(snippets)
-            .filter(|(_, nodes)| nodes.len() < self.nodes)
-            .collect()
+        needed.chain(snippets).filter(|(_, nodes)| nodes.len() < self.nodes).collect()
     }
 
     /// Whether a disk in `config` is a path, or is on a type of storage that this version does not know.
@@ -162,9 +137,7 @@ impl Resources {
 
     fn is_unchecked(&self, volume: &str) -> bool {
         volume.starts_with('/')
-            || self
-                .storage_of(volume)
-                .is_some_and(|it| it.has_unknown_type && !it.is_shared)
+            || self.storage_of(volume).is_some_and(|it| it.has_unknown_type && !it.is_shared)
     }
 
     /// The nodes on which the storage of `volume` is enabled; `None` if it is not configured.
@@ -223,10 +196,7 @@ impl Resources {
         volume: &str,
     ) -> Option<Hookscript> {
         let storage = self.storage_of(volume).filter(|it| !it.is_shared)?;
-        let path = layout
-            .root()
-            .join(&storage.snippets)
-            .join(volume.rsplit_once('/')?.1);
+        let path = layout.root().join(&storage.snippets).join(volume.rsplit_once('/')?.1);
         let is_script = resource == LocalResource::Hookscript;
         let exists = path
             .metadata()
@@ -242,13 +212,9 @@ impl Resources {
 
 /// The volumes of the hookscript and of `cicustom`. Each start reads all of them (qemu-server: Cloudinit.pm: get_custom_cloudinit_files).
 pub fn snippets(config: &ConfigLines) -> Vec<(LocalResource, &str)> {
-    let script = config
-        .at_next_start("hookscript")
-        .map(|volume| (LocalResource::Hookscript, volume));
-    let custom = config
-        .at_next_start("cicustom")
-        .unwrap_or_default()
-        .split(',');
+    let script =
+        config.at_next_start("hookscript").map(|volume| (LocalResource::Hookscript, volume));
+    let custom = config.at_next_start("cicustom").unwrap_or_default().split(',');
     let custom =
         custom.filter_map(|file| Some((LocalResource::CloudInitFile, file.split_once('=')?.1)));
     script.into_iter().chain(custom).collect()
@@ -262,9 +228,7 @@ fn unshared_volume(disk: &str) -> Option<&str> {
 
 /// What a hookscript with this name or text does.
 fn purpose(text: &str) -> Hookscript {
-    let mut code = text
-        .lines()
-        .filter(|line| !line.trim_start().starts_with('#'));
+    let mut code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     if code.any(|line| line.contains("make-room")) {
         Hookscript::MakesRoom
     } else {

@@ -21,11 +21,7 @@ pub(super) fn sections(text: &str) -> Vec<Section<'_>> {
             section.options.push((key, value.trim()));
         } else {
             let (kind, name) = line.split_once(':').unwrap_or((line, line));
-            sections.push(Section {
-                kind,
-                name: name.trim(),
-                options: Vec::new(),
-            });
+            sections.push(Section { kind, name: name.trim(), options: Vec::new() });
         }
     }
     sections
@@ -34,10 +30,7 @@ pub(super) fn sections(text: &str) -> Vec<Section<'_>> {
 impl<'a> Section<'a> {
     /// The value of an option; empty if it is not set.
     pub(super) fn get(&self, key: &str) -> &'a str {
-        self.options
-            .iter()
-            .rfind(|it| it.0 == key)
-            .map_or("", |it| it.1)
+        self.options.iter().rfind(|it| it.0 == key).map_or("", |it| it.1)
     }
 
     pub(super) fn is_set(&self, key: &str) -> bool {
@@ -45,9 +38,7 @@ impl<'a> Section<'a> {
     }
 
     pub(super) fn list(&self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.get(key)
-            .split([',', ';', ' '])
-            .filter(|it| !it.is_empty())
+        self.get(key).split([',', ';', ' ']).filter(|it| !it.is_empty())
     }
 }
 
@@ -57,6 +48,5 @@ pub(super) fn is_true(value: &str) -> bool {
 
 /// The value of `key` in `a=1,b=2`.
 pub(super) fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
-    text.split(',')
-        .find_map(|it| it.trim().strip_prefix(key)?.strip_prefix('='))
+    text.split(',').find_map(|it| it.trim().strip_prefix(key)?.strip_prefix('='))
 }

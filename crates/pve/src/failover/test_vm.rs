@@ -16,27 +16,16 @@ pub fn storage_for_disks(
     node: &NodeName,
 ) -> Result<Option<(String, Mib)>, ReadError> {
     let config = LOCAL.to_owned() + &super::read_optional(layout, "storage.cfg")?;
-    Ok(largest_storage(
-        &config,
-        &super::read_optional(layout, ".rrd")?,
-        node,
-    ))
+    Ok(largest_storage(&config, &super::read_optional(layout, ".rrd")?, node))
 }
 
 fn largest_storage(config: &str, status: &str, node: &NodeName) -> Option<(String, Mib)> {
-    let by_name: BTreeMap<&str, Section<'_>> = sections(config)
-        .into_iter()
-        .map(|it| (it.name, it))
-        .collect();
+    let by_name: BTreeMap<&str, Section<'_>> =
+        sections(config).into_iter().map(|it| (it.name, it)).collect();
     // pvestatd reports only the active storages of its node, as `pve-storage-9.0/NODE/NAME:TIME:TOTAL:USED` (pvestatd.pm: update_storage_status).
     let storage = |line: &str| {
-        let (_, rest) = line
-            .split_once('/')
-            .filter(|(kind, _)| kind.contains("storage"))?;
-        let mut fields = rest
-            .strip_prefix(node.as_str())?
-            .strip_prefix('/')?
-            .split(':');
+        let (_, rest) = line.split_once('/').filter(|(kind, _)| kind.contains("storage"))?;
+        let mut fields = rest.strip_prefix(node.as_str())?.strip_prefix('/')?.split(':');
         let section = by_name.get(fields.next()?)?;
         let total: u64 = fields.nth(1)?.parse().ok()?;
         let free = Mib::from_bytes(total.saturating_sub(fields.next()?.parse().ok()?));
@@ -44,30 +33,19 @@ fn largest_storage(config: &str, status: &str, node: &NodeName) -> Option<(Strin
             section.list("content").any(|it| it == "images") && !section.is_set("disable");
         takes_disks.then(|| (section.name.to_owned(), free))
     };
-    status
-        .lines()
-        .filter_map(storage)
-        .max_by_key(|(_, free)| *free)
+    status.lines().filter_map(storage).max_by_key(|(_, free)| *free)
 }
 
 /// The VMIDs that new guests must have, if `next-id` of datacenter.cfg enforces its range (pve-guest-common: GuestID.pm). Blocks while
 /// /etc/pve blocks.
 pub fn enforced_vmids(layout: &Layout) -> Result<Option<RangeInclusive<u32>>, ReadError> {
-    Ok(enforced_range(&super::read_optional(
-        layout,
-        "datacenter.cfg",
-    )?))
+    Ok(enforced_range(&super::read_optional(layout, "datacenter.cfg")?))
 }
 
 fn enforced_range(options: &str) -> Option<RangeInclusive<u32>> {
-    let next_id = options
-        .lines()
-        .find_map(|line| line.strip_prefix("next-id:"))?;
-    let number = |key, default| {
-        property(next_id, key)
-            .and_then(|it| it.parse().ok())
-            .unwrap_or(default)
-    };
+    let next_id = options.lines().find_map(|line| line.strip_prefix("next-id:"))?;
+    let number =
+        |key, default| property(next_id, key).and_then(|it| it.parse().ok()).unwrap_or(default);
     let upper: u32 = number("upper", 1_000_000);
     is_true(property(next_id, "enforce")?).then(|| number("lower", 100)..=upper.saturating_sub(1))
 }
@@ -100,9 +78,6 @@ mod tests {
     #[test]
     fn only_an_enforced_range_limits_the_vmids() {
         assert_eq!(enforced_range("next-id: lower=200,upper=300\n"), None);
-        assert_eq!(
-            enforced_range("keyboard: de\nnext-id: enforce=1,upper=300\n"),
-            Some(100..=299)
-        );
+        assert_eq!(enforced_range("keyboard: de\nnext-id: enforce=1,upper=300\n"), Some(100..=299));
     }
 }

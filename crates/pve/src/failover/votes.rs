@@ -21,10 +21,7 @@ impl Votes {
     /// Reads the votes of `members`. A node that the file does not name has one.
     pub fn read(layout: &Layout, members: &Members) -> Result<Self, ReadError> {
         let text = super::read_optional(layout, "corosync.conf")?;
-        let members = members
-            .nodes
-            .iter()
-            .map(|(name, it)| (name, it.online == 1));
+        let members = members.nodes.iter().map(|(name, it)| (name, it.online == 1));
         Ok(Self::parse(&text, &Vec::from_iter(members)))
     }
 
@@ -34,19 +31,11 @@ impl Votes {
 
     /// Each of the `members` comes with whether it is online.
     fn parse(text: &str, members: &[(&NodeName, bool)]) -> Self {
-        let mut votes = Self {
-            nodes: BTreeMap::new(),
-            needed: 0,
-            not_understood: Vec::new(),
-        };
+        let mut votes = Self { nodes: BTreeMap::new(), needed: 0, not_understood: Vec::new() };
         let (mut open, mut values) = (Vec::new(), BTreeMap::new());
         let mut online = BTreeMap::<u32, &NodeName>::new();
         let mut unknown_keys = Vec::new();
-        for line in text
-            .lines()
-            .map(str::trim)
-            .filter(|it| !it.starts_with('#'))
-        {
+        for line in text.lines().map(str::trim).filter(|it| !it.starts_with('#')) {
             if let Some(section) = line.strip_suffix('{') {
                 open.push(section.trim());
             } else if let Some((key, value)) = line.split_once(':') {
@@ -59,13 +48,9 @@ impl Votes {
             } else if line == "}" && open.pop() == Some("node") {
                 let [name, count, id] = ["name", "quorum_votes", "nodeid"]
                     .map(|key| values.remove(&(Some("node"), key)));
-                let member = members
-                    .iter()
-                    .find(|(it, is_online)| *is_online && Some(it.as_str()) == name);
-                online.extend(
-                    id.and_then(|it| it.parse::<u32>().ok())
-                        .zip(member.map(|it| it.0)),
-                );
+                let member =
+                    members.iter().find(|(it, is_online)| *is_online && Some(it.as_str()) == name);
+                online.extend(id.and_then(|it| it.parse::<u32>().ok()).zip(member.map(|it| it.0)));
                 let count = count.and_then(|it| it.parse().ok());
                 votes.nodes.extend(name.map(str::to_owned).zip(count));
             }
@@ -87,9 +72,7 @@ impl Votes {
             Some(ids) => ids.split(' ').find_map(|id| online.get(&id.parse().ok()?)),
         };
         if let Some(node) = tie_breaker.filter(|_| breaks_ties && of_device == 0) {
-            votes
-                .nodes
-                .insert(node.to_string(), votes.of(node).saturating_add(1));
+            votes.nodes.insert(node.to_string(), votes.of(node).saturating_add(1));
         }
         let is_two_node =
             value("quorum", "two_node") == Some("1") && members.len() == 2 && !breaks_ties;
@@ -151,10 +134,8 @@ mod tests {
             ("auto_tie_breaker_node: highest", [false, true]),
             ("auto_tie_breaker_node: 2 1", [false, true]),
         ] {
-            let votes = votes(
-                2,
-                &format!("{nodes}quorum {{\n auto_tie_breaker: 1\n {option}\n}}\n"),
-            );
+            let votes =
+                votes(2, &format!("{nodes}quorum {{\n auto_tie_breaker: 1\n {option}\n}}\n"));
             let survives = |name: &str| votes.of(&name.parse().unwrap()) >= votes.needed;
             assert_eq!(["pve1", "pve2"].map(survives), expected, "{option}");
             assert_eq!(votes.not_understood, [""; 0]);

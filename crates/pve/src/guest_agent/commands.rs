@@ -129,9 +129,7 @@ pub(super) async fn bring_online(
     let wanted = Vec::from_iter(offline.map(|part| json!({key: part.number, "online": true})));
     if !wanted.is_empty() {
         // The vCPU threads and the balloon statistics show the effect, so the answer does not count.
-        session
-            .call::<IgnoredAny>(set, json!({list: wanted}))
-            .await?;
+        session.call::<IgnoredAny>(set, json!({list: wanted})).await?;
     }
     Ok(wanted.len())
 }
@@ -143,20 +141,15 @@ mod tests {
     #[test]
     fn a_zone_in_the_options_of_the_kernel_is_the_choice_of_the_admin() {
         assert!(!has_chosen_zone("root=/dev/sda1 ro quiet\n"));
-        assert!(has_chosen_zone(
-            "ro memory-hotplug.online-policy=contig-zones"
-        ));
+        assert!(has_chosen_zone("ro memory-hotplug.online-policy=contig-zones"));
         assert!(has_chosen_zone("movable_node ro"));
     }
 
     #[test]
     fn the_need_includes_the_reserve_of_the_kernel_and_fits_the_vm() {
         let need = |total: i64, available: i64| {
-            let text = format!(
-                "MemTotal: {} kB\nMemAvailable:  {} kB\n",
-                total << 10,
-                available << 10
-            );
+            let text =
+                format!("MemTotal: {} kB\nMemAvailable:  {} kB\n", total << 10, available << 10);
             need_in(&text, Mib::gib(4)).ok()
         };
         assert_eq!(need(3900, 3000), Some(Mib(1096)));

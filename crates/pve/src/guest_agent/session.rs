@@ -79,11 +79,7 @@ impl Request {
         let number = even + u64::from(command == OPEN);
         let sync = json!({"execute": SYNC, "arguments": {"id": number}});
         let request = json!({"execute": command, "arguments": arguments});
-        Self {
-            command,
-            number,
-            text: format!("{sync}\n{request}\n"),
-        }
+        Self { command, number, text: format!("{sync}\n{request}\n") }
     }
 
     /// Whether `number` belongs to the opening of a file by this program.
@@ -140,10 +136,7 @@ impl Session {
         let Some(handle) = self.left_open.take() else {
             return Ok(());
         };
-        match self
-            .call::<IgnoredAny>(CLOSE, json!({"handle": handle}))
-            .await
-        {
+        match self.call::<IgnoredAny>(CLOSE, json!({"handle": handle})).await {
             // An agent that was restarted since refuses the handle.
             Ok(_) | Err(Failed(..)) => Ok(()),
             Err(why) => Err(why),
@@ -166,11 +159,8 @@ impl Session {
         }
         let info: Info = self.call("guest-info", json!({})).await?;
         self.close_left_file().await?;
-        let is_enabled = |name: &str| {
-            info.supported_commands
-                .iter()
-                .any(|it| it.enabled && it.name == name)
-        };
+        let is_enabled =
+            |name: &str| info.supported_commands.iter().any(|it| it.enabled && it.name == name);
         match commands.iter().find(|name| !is_enabled(name)) {
             Some(name) => Err(Blocked(name)),
             None => Ok(()),
@@ -202,15 +192,12 @@ impl Session {
         // With both requests in one write, the agent closes the file also if its answer comes too late.
         let read = Request::new(READ, &json!({"handle": handle, "count": count}));
         let close = Request::new(CLOSE, &json!({"handle": handle}));
-        self.send(format!("{}{}", read.text, close.text).as_bytes())
-            .await?;
+        self.send(format!("{}{}", read.text, close.text).as_bytes()).await?;
         let read = self.answer::<Read>(&read).await;
         let closed = self.answer::<IgnoredAny>(&close).await;
         let encoded = read?.encoded;
         closed?;
-        let bytes = STANDARD
-            .decode(encoded)
-            .map_err(|_| Invalid("it is not base 64"))?;
+        let bytes = STANDARD.decode(encoded).map_err(|_| Invalid("it is not base 64"))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
@@ -224,8 +211,7 @@ impl Session {
         let encoded = STANDARD.encode(text);
         let write = Request::new(WRITE, &json!({"handle": handle, "buf-b64": encoded}));
         let close = Request::new(CLOSE, &json!({"handle": handle}));
-        self.send(format!("{}{}", write.text, close.text).as_bytes())
-            .await?;
+        self.send(format!("{}{}", write.text, close.text).as_bytes()).await?;
         let written = self.answer::<IgnoredAny>(&write).await;
         let closed = self.answer::<IgnoredAny>(&close).await;
         written.and(closed).map(drop)
@@ -237,12 +223,10 @@ impl Session {
     ) -> Result<T, GuestAgentError> {
         self.synchronise(request.number).await?;
         match serde_json::from_slice::<AgentReply<T>>(&self.line().await?) {
-            Ok(AgentReply {
-                error: Some(error), ..
-            }) => Err(Failed(request.command, sanitize(&error.desc, 120))),
-            Ok(AgentReply {
-                value: Some(value), ..
-            }) => Ok(value),
+            Ok(AgentReply { error: Some(error), .. }) => {
+                Err(Failed(request.command, sanitize(&error.desc, 120)))
+            }
+            Ok(AgentReply { value: Some(value), .. }) => Ok(value),
             _ => Err(Invalid("it does not follow the protocol")),
         }
     }
@@ -251,13 +235,10 @@ impl Session {
     async fn synchronise(&mut self, number: u64) -> Result<(), GuestAgentError> {
         let (mut last, mut refusal) = (None, None::<Refusal>);
         while last != Some(number) {
-            let line = self
-                .line()
-                .await
-                .map_err(|why| match (why, refusal.take()) {
-                    (Silent, Some(refusal)) => Failed(SYNC, sanitize(&refusal.desc, 120)),
-                    (why, _) => why,
-                })?;
+            let line = self.line().await.map_err(|why| match (why, refusal.take()) {
+                (Silent, Some(refusal)) => Failed(SYNC, sanitize(&refusal.desc, 120)),
+                (why, _) => why,
+            })?;
             // An error that follows a synchronisation belongs to an earlier command.
             if last.is_none() {
                 let answer = serde_json::from_slice::<AgentReply<IgnoredAny>>(&line);
@@ -272,11 +253,7 @@ impl Session {
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), GuestAgentError> {
-        within(
-            self.deadline,
-            self.stream.get_mut().get_mut().write_all(bytes),
-        )
-        .await
+        within(self.deadline, self.stream.get_mut().get_mut().write_all(bytes)).await
     }
 
     async fn line(&mut self) -> Result<Vec<u8>, GuestAgentError> {

@@ -24,9 +24,7 @@ fn shared_dir(layout: &Layout) -> PathBuf {
 
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
-    entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect()
+    entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 #[test]
@@ -34,10 +32,7 @@ fn quorum_is_unknown_while_nothing_is_mounted() {
     let (_dir, layout) = node();
     assert!(quorate(&layout).unwrap());
     fs::remove_file(layout.version()).unwrap();
-    assert!(matches!(
-        quorate(&layout),
-        Err(PmxcfsError::NotMounted { .. })
-    ));
+    assert!(matches!(quorate(&layout), Err(PmxcfsError::NotMounted { .. })));
 }
 
 #[test]
@@ -67,10 +62,7 @@ fn a_config_is_gone_only_if_it_stays_away_and_the_file_system_is_there() {
     let text = read_vm_config(&layout, &name, vm).unwrap();
     assert_eq!(text.as_deref(), Some("cores: 2\n"));
     fs::remove_dir_all(layout.pve()).unwrap();
-    assert!(matches!(
-        read_vm_config(&layout, &name, vm),
-        Err(PmxcfsError::NotMounted { .. })
-    ));
+    assert!(matches!(read_vm_config(&layout, &name, vm), Err(PmxcfsError::NotMounted { .. })));
 }
 
 #[test]
@@ -83,11 +75,7 @@ fn a_config_that_comes_back_while_it_is_looked_for_was_never_gone() {
     let (mut reads, mut pauses) = (0, 0);
     let read = || {
         reads += 1;
-        if reads <= 5 {
-            Err(missing())
-        } else {
-            Ok("cores: 2")
-        }
+        if reads <= 5 { Err(missing()) } else { Ok("cores: 2") }
     };
     let text = read_with_retries(read, || pauses += 1).unwrap();
     assert_eq!((text, reads, pauses), (Some("cores: 2"), 6, 5));
@@ -132,22 +120,13 @@ fn nothing_is_written_outside_or_while_unmounted_or_above_the_limit() {
         layout.pve().join("a/../../../x"),
     ] {
         let result = replace(&layout, &outside, b"x");
-        assert!(
-            matches!(result, Err(PmxcfsError::Outside { .. })),
-            "{outside:?}"
-        );
+        assert!(matches!(result, Err(PmxcfsError::Outside { .. })), "{outside:?}");
     }
     let path = shared_dir(&layout).join("pause");
     let large = vec![0; FILE_MAX as usize + 1];
-    assert!(matches!(
-        replace(&layout, &path, &large),
-        Err(PmxcfsError::TooLarge { .. })
-    ));
+    assert!(matches!(replace(&layout, &path, &large), Err(PmxcfsError::TooLarge { .. })));
     fs::remove_file(layout.version()).unwrap();
-    assert!(matches!(
-        replace(&layout, &path, b"x"),
-        Err(PmxcfsError::NotMounted { .. })
-    ));
+    assert!(matches!(replace(&layout, &path, b"x"), Err(PmxcfsError::NotMounted { .. })));
     assert!(!shared_dir(&layout).exists());
 }
 

@@ -17,11 +17,7 @@ const PID: u32 = 4711;
 impl Node {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let node = Self {
-            layout: Layout::new(dir.path()),
-            _dir: dir,
-            vm: "101".parse().unwrap(),
-        };
+        let node = Self { layout: Layout::new(dir.path()), _dir: dir, vm: "101".parse().unwrap() };
         fs::create_dir_all(node.layout.pid_file(node.vm).parent().unwrap()).unwrap();
         fs::create_dir_all(node.process().join("task")).unwrap();
         node.write("uptime", "5000.50 9000.00\n");
@@ -87,10 +83,7 @@ fn a_running_qemu_is_found_with_its_age() {
     let process = node.find().unwrap().unwrap();
     assert_eq!(process.pid(), PID);
     let age = ticks(200_000);
-    assert_eq!(
-        process.uptime().unwrap(),
-        Duration::from_millis(5_000_500) - age
-    );
+    assert_eq!(process.uptime().unwrap(), Duration::from_millis(5_000_500) - age);
 }
 
 #[test]
@@ -155,18 +148,8 @@ fn vcpu_threads_are_distinguished_from_the_others_by_their_names() {
     node.thread(4721, "CPU 2/TCG", 0, 0);
     node.thread(4722, "vnc_worker) R 1", 7, 7);
     let threads = node.find().unwrap().unwrap().vcpu_threads().unwrap();
-    let seen: Vec<_> = threads
-        .iter()
-        .map(|t| (t.index, t.thread_id, t.time))
-        .collect();
-    assert_eq!(
-        seen,
-        [
-            (0, 4719, ticks(150)),
-            (1, 4720, ticks(42)),
-            (2, 4721, Duration::ZERO)
-        ]
-    );
+    let seen: Vec<_> = threads.iter().map(|t| (t.index, t.thread_id, t.time)).collect();
+    assert_eq!(seen, [(0, 4719, ticks(150)), (1, 4720, ticks(42)), (2, 4721, Duration::ZERO)]);
 }
 
 #[test]
@@ -199,12 +182,8 @@ fn threads_of_a_process_that_ended_are_missing() {
 #[test]
 fn the_kernel_counts_the_threads_of_a_process_in_the_links_of_a_directory() {
     let mut cat = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-    let process = QemuProcess {
-        launch: Launch::default(),
-        proc: "/proc".into(),
-        pid: cat.id(),
-        started: 0,
-    };
+    let process =
+        QemuProcess { launch: Launch::default(), proc: "/proc".into(), pid: cat.id(), started: 0 };
     assert_eq!(process.thread_count(), Some(1));
     cat.wait().unwrap();
     assert_eq!(process.thread_count(), None);

@@ -66,19 +66,14 @@ impl AtRest {
     fn is_confirmed_by(self, stats: &GuestStats) -> bool {
         /// Two polls of QEMU, and the rounding of their time.
         const RECENT: Duration = Duration::from_secs(5);
-        let is_recent = stats
-            .last_update
-            .is_some_and(|at| clock::now().since(at) <= RECENT);
+        let is_recent = stats.last_update.is_some_and(|at| clock::now().since(at) <= RECENT);
         is_recent && stats.total == Some(self.total)
     }
 
     /// These sizes with new statistics.
     fn with(self, guest_stats: QueryResult<Option<GuestStats>>) -> Answers {
         Answers {
-            status: Ok(Status {
-                running: true,
-                word: "running".to_owned(),
-            }),
+            status: Ok(Status { running: true, word: "running".to_owned() }),
             vcpus: Err(VCPUS_NOT_ASKED.to_owned()),
             balloon: Ok(Some(self.balloon)),
             guest_stats,
@@ -142,11 +137,7 @@ impl Answers {
             && total <= balloon.actual + memory.growth() + memory.rest()
             && (memory.virtio_mem)
                 .is_none_or(|it| it.requested == it.growth() || it.rest() > Mib::ZERO);
-        is_at_rest.then_some(AtRest {
-            total,
-            balloon,
-            memory,
-        })
+        is_at_rest.then_some(AtRest { total, balloon, memory })
     }
 
     /// Whether the connection ended before [`Questions::SIZES`] were answered.
@@ -177,11 +168,7 @@ impl Answers {
 
     /// The error that counts as a failure of the monitor: a cut-off before the memory was read, or unknown disk reads.
     pub fn failure(&self) -> Option<&String> {
-        let late = self
-            .memory
-            .as_ref()
-            .err()
-            .filter(|_| self.is_memory_cut_off());
+        let late = self.memory.as_ref().err().filter(|_| self.is_memory_cut_off());
         late.or_else(|| self.disk_reads.as_ref()?.as_ref().err())
     }
 }
@@ -291,11 +278,7 @@ pub(super) async fn with_devices(
 ) -> QueryResult<MemorySize> {
     let devices: Vec<MemoryDevice> =
         parse_answer(connection.next_query("query-memory-devices", None).await)?;
-    let mut memory = MemorySize {
-        base,
-        plugged: Mib::ZERO,
-        virtio_mem: None,
-    };
+    let mut memory = MemorySize { base, plugged: Mib::ZERO, virtio_mem: None };
     for MemoryDevice { kind, data } in devices {
         if kind == "virtio-mem" && data.id.as_deref() == Some(crate::virtio_mem::ID) {
             memory.virtio_mem = Some(VirtioMem {
@@ -323,9 +306,7 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
     if questions.vcpus {
         answers.vcpus = parse_answer(connection.next_query("query-cpus-fast", None).await);
     }
-    answers.cut_off = answers
-        .cut_off
-        .or(connection.is_closed().then_some(CutOff::AtVcpus));
+    answers.cut_off = answers.cut_off.or(connection.is_closed().then_some(CutOff::AtVcpus));
     if questions.disk_reads {
         let disks: QueryResult<Vec<Disk>> =
             parse_answer(connection.next_query("query-blockstats", None).await);
@@ -333,9 +314,7 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         answers.disk_reads = Some(read.map_err(|why| format!("query-blockstats: {why}")));
     }
     if questions.halt_polling {
-        let vcpus = connection
-            .next_query("query-stats", Some(HALT_POLLING))
-            .await;
+        let vcpus = connection.next_query("query-stats", Some(HALT_POLLING)).await;
         answers.halt_polling = Some(parse_answer(vcpus).map(polled_time));
     }
     answers
@@ -343,12 +322,7 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
 
 /// The answers about the state of the guest and its memory.
 async fn about_memory(connection: &mut Connection<'_>, questions: Questions) -> Answers {
-    let Questions {
-        polling,
-        last_fetch,
-        at_rest,
-        ..
-    } = questions;
+    let Questions { polling, last_fetch, at_rest, .. } = questions;
     let (status, guest_stats) = if at_rest.is_some() || polling == Polling::Fetch {
         let guest_stats = statistics::query(connection, polling, last_fetch).await;
         if let Some(rest) = at_rest
@@ -356,16 +330,10 @@ async fn about_memory(connection: &mut Connection<'_>, questions: Questions) -> 
         {
             return rest.with(guest_stats);
         }
-        (
-            connection.next_query("query-status", None).await,
-            guest_stats,
-        )
+        (connection.next_query("query-status", None).await, guest_stats)
     } else {
         let status = connection.query("query-status", None).await;
-        (
-            status,
-            statistics::query(connection, polling, last_fetch).await,
-        )
+        (status, statistics::query(connection, polling, last_fetch).await)
     };
     let balloon: QueryResult<Option<Balloon>> =
         unless_no_device(connection.next_query("query-balloon", None).await);
@@ -444,9 +412,7 @@ struct Counter {
 
 fn polled_time(vcpus: Vec<VcpuCounters>) -> Option<Duration> {
     let counters = vcpus.into_iter().flat_map(|vcpu| vcpu.stats);
-    counters
-        .map(|it| Duration::from_nanos(it.value))
-        .reduce(Duration::saturating_add)
+    counters.map(|it| Duration::from_nanos(it.value)).reduce(Duration::saturating_add)
 }
 
 fn mib<'de, D: Deserializer<'de>>(from: D) -> Result<Mib, D::Error> {

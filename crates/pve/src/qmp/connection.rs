@@ -32,16 +32,11 @@ impl<'a> Connection<'a> {
         let deadline = Instant::now() + limit;
         let busy = || busy(socket, limit);
         let connected = timeout_at(deadline, UnixStream::connect(socket)).await;
-        let stream = connected
-            .map_err(|_| busy())?
-            .map_err(|error| match error.kind() {
-                // The queue of waiting clients is full.
-                io::ErrorKind::WouldBlock => busy(),
-                _ => QmpError::Unreachable {
-                    socket: socket.to_owned(),
-                    error,
-                },
-            })?;
+        let stream = connected.map_err(|_| busy())?.map_err(|error| match error.kind() {
+            // The queue of waiting clients is full.
+            io::ErrorKind::WouldBlock => busy(),
+            _ => QmpError::Unreachable { socket: socket.to_owned(), error },
+        })?;
         Self::over(stream, socket, limit).await
     }
 
@@ -56,16 +51,8 @@ impl<'a> Connection<'a> {
         let greeted = timeout_at(deadline, session.greet()).await;
         greeted
             .map_err(|_| busy(socket, limit))?
-            .map_err(|why| QmpError::Protocol {
-                socket: socket.to_owned(),
-                why,
-            })?;
-        Ok(Self {
-            socket,
-            limit,
-            deadline,
-            session: Ok(session),
-        })
+            .map_err(|why| QmpError::Protocol { socket: socket.to_owned(), why })?;
+        Ok(Self { socket, limit, deadline, session: Ok(session) })
     }
 
     /// Whether a timeout or an error has closed the connection.
@@ -113,10 +100,7 @@ impl<'a> Connection<'a> {
         command: &'static str,
         arguments: &[Option<&str>],
     ) -> Result<Box<RawValue>, Refusal> {
-        let session = self
-            .session
-            .as_mut()
-            .map_err(|why| Refusal::Broken(why.clone()))?;
+        let session = self.session.as_mut().map_err(|why| Refusal::Broken(why.clone()))?;
         let answer = timeout_at(self.deadline, session.commands(command, arguments)).await;
         let answer = answer.unwrap_or_else(|_| Err(Refusal::Broken(LATE.to_owned())));
         if let Err(Refusal::Broken(why)) = &answer {
@@ -127,8 +111,5 @@ impl<'a> Connection<'a> {
 }
 
 fn busy(socket: &Path, limit: Duration) -> QmpError {
-    QmpError::Busy {
-        socket: socket.to_owned(),
-        limit,
-    }
+    QmpError::Busy { socket: socket.to_owned(), limit }
 }

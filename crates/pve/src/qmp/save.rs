@@ -123,9 +123,7 @@ impl<'a> HeldMonitor<'a> {
             Throttle::AtOnce => r#"{"cpu-throttle-initial":99,"throttle-trigger-threshold":10}"#,
         };
         parse_answer::<IgnoredAny>(
-            self.connection
-                .query("migrate-set-parameters", Some(parameters))
-                .await,
+            self.connection.query("migrate-set-parameters", Some(parameters)).await,
         )
         .map(drop)
     }

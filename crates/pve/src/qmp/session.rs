@@ -167,10 +167,7 @@ impl Session {
                 let clean = |text: Option<String>| {
                     sanitize(text.as_deref().unwrap_or("unknown error"), 200)
                 };
-                Refusal::Error {
-                    class: clean(class),
-                    text: clean(desc),
-                }
+                Refusal::Error { class: clean(class), text: clean(desc) }
             });
         }
     }
@@ -191,11 +188,7 @@ async fn read_line(stream: &mut BufReader<UnixStream>) -> Result<Line, String> {
     let read = bounded.read_until(b'\n', &mut line).await;
     read.map_err(|error| error.to_string())?;
     if line.last() != Some(&b'\n') {
-        let why = if line.len() as u64 == LINE_MAX {
-            "a line without end"
-        } else {
-            CLOSED
-        };
+        let why = if line.len() as u64 == LINE_MAX { "a line without end" } else { CLOSED };
         return Err(why.to_owned());
     }
     serde_json::from_slice(&line).map_err(|error| sanitize(&error.to_string(), 200))

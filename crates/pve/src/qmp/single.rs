@@ -53,9 +53,7 @@ pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
             return Ok(None);
         };
         let device = query_device(&mut connection).await?;
-        Ok(Some(
-            balloon.actual + device.map_or(Mib::ZERO, VirtioMem::growth),
-        ))
+        Ok(Some(balloon.actual + device.map_or(Mib::ZERO, VirtioMem::growth)))
     };
     until_whole(visit, Result::is_ok).await
 }
@@ -99,10 +97,7 @@ pub async fn set_size(
         if !expected.contains(&has) {
             return Ok(has);
         }
-        let mut commands = SizeCommands {
-            balloon: Some(size),
-            request: None,
-        };
+        let mut commands = SizeCommands { balloon: Some(size), request: None };
         if device.is_some() {
             let memory = query_memory_size(&mut connection).await?;
             if let Some(device) = memory.virtio_mem {
@@ -161,9 +156,7 @@ async fn set_request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<
 }
 
 pub(super) async fn open(socket: &Path, limit: Duration) -> QueryResult<Connection<'_>> {
-    Connection::open(socket, limit)
-        .await
-        .map_err(|error| error.to_string())
+    Connection::open(socket, limit).await.map_err(|error| error.to_string())
 }
 
 pub(super) async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {

@@ -33,10 +33,7 @@ impl VcpuSlot {
 
     /// Adds a vCPU to this slot, which is the one with this `number`, counted from one. Proxmox VE names its vCPUs in the same way.
     pub async fn plug(&self, socket: &Path, number: u32) -> QueryResult<()> {
-        let props = self
-            .props
-            .iter()
-            .map(|(key, value)| (key.clone(), json!(value)));
+        let props = self.props.iter().map(|(key, value)| (key.clone(), json!(value)));
         let mut arguments: Map<String, Value> = props.collect();
         arguments.insert("driver".to_owned(), json!(self.driver));
         arguments.insert("id".to_owned(), json!(format!("cpu{number}")));
@@ -59,8 +56,6 @@ pub async fn query_vcpu_slots(socket: &Path) -> QueryResult<Vec<VcpuSlot>> {
 /// Sends a command once, so it gets the longer time limit. QEMU can carry it out although this fails, so the caller must read the slots again.
 async fn order(socket: &Path, command: &'static str, arguments: Value) -> QueryResult<()> {
     let mut connection = open(socket, LONG_BORROW).await?;
-    let answer = connection
-        .query(command, Some(&arguments.to_string()))
-        .await;
+    let answer = connection.query(command, Some(&arguments.to_string())).await;
     parse_answer::<IgnoredAny>(answer).map(drop)
 }

@@ -126,10 +126,7 @@ async fn read(connection: &mut Connection<'_>) -> QueryResult<Option<GuestStats>
     let mut hasher = DefaultHasher::new();
     hasher.write(answer.as_ref().map_or("", |it| it.get()).as_bytes());
     let raw: Option<RawStats> = unless_no_device(answer)?;
-    Ok(raw.map(|raw| GuestStats {
-        digest: hasher.finish(),
-        ..raw.into()
-    }))
+    Ok(raw.map(|raw| GuestStats { digest: hasher.finish(), ..raw.into() }))
 }
 
 /// Sends these intervals. A refusal is no error: the guest is then read as QEMU polls it.

@@ -46,11 +46,7 @@ fn monitor(greeting: &str, script: Vec<String>) -> Monitor {
         }
         asked
     });
-    Monitor {
-        _dir: dir,
-        socket,
-        asked,
-    }
+    Monitor { _dir: dir, socket, asked }
 }
 
 fn answer(body: &Value) -> String {
@@ -65,10 +61,7 @@ fn recorded(text: &str, which: [Option<usize>; 6]) -> Vec<String> {
     let list = recording.as_object().unwrap().values().next().unwrap();
     let empty = json!({"error": {"class": "GenericError", "desc": "not recorded"}});
     let answers = which.map(|position| answer(position.map_or(&empty, |n| &list[n])));
-    [answer(&json!({"return": {}}))]
-        .into_iter()
-        .chain(answers)
-        .collect()
+    [answer(&json!({"return": {}}))].into_iter().chain(answers).collect()
 }
 
 fn recorded_101() -> Vec<String> {
@@ -87,37 +80,19 @@ async fn a_recorded_guest_reports_everything() {
     let status = answers.status.unwrap();
     assert!(status.running);
     assert_eq!(status.word, "running");
-    assert_eq!(
-        answers.vcpus.unwrap(),
-        [Vcpu {
-            index: 0,
-            thread_id: 23675
-        }]
-    );
+    assert_eq!(answers.vcpus.unwrap(), [Vcpu { index: 0, thread_id: 23675 }]);
     let balloon = answers.balloon.unwrap().unwrap();
-    assert_eq!(
-        (balloon.actual, balloon.max_mem),
-        (Mib(2048), Some(Mib(2048)))
-    );
+    assert_eq!((balloon.actual, balloon.max_mem), (Mib(2048), Some(Mib(2048))));
     let memory = answers.memory.unwrap();
-    assert_eq!(
-        (memory.base, memory.plugged, memory.total()),
-        (Mib(1024), Mib(1024), Mib(2048))
-    );
+    assert_eq!((memory.base, memory.plugged, memory.total()), (Mib(1024), Mib(1024), Mib(2048)));
 
     let stats = answers.guest_stats.unwrap().unwrap();
-    assert_eq!(
-        stats.last_update,
-        Some(Moment::from_millis(1_795_502_939_000))
-    );
+    assert_eq!(stats.last_update, Some(Moment::from_millis(1_795_502_939_000)));
     assert_eq!(stats.total, Some(Mib(1931)));
     assert_eq!(stats.available, Some(Mib(1788)));
     assert_eq!((stats.swap_in, stats.major_faults), (Some(0), Some(0)));
     // The largest number means that the guest's kernel does not report the value, so the value is unknown.
-    assert_eq!(
-        (stats.oom_kills, stats.alloc_stalls, stats.direct_reclaims),
-        (None, None, None)
-    );
+    assert_eq!((stats.oom_kills, stats.alloc_stalls, stats.direct_reclaims), (None, None, None));
 
     // The connection was closed after exactly these commands, so other clients can use the monitor.
     let asked = monitor.asked.await.unwrap();
@@ -140,15 +115,8 @@ async fn the_memory_is_queried_again_only_if_the_balloon_reports_another_total()
     for (plugged, is_queried) in [(Mib(1024), false), (Mib(512), true)] {
         let monitor = monitor(&greeting(), recorded_101());
         let base = Mib(1024);
-        let memory = Some(MemorySize {
-            virtio_mem: None,
-            base,
-            plugged,
-        });
-        let questions = Questions {
-            memory,
-            ..Questions::default()
-        };
+        let memory = Some(MemorySize { virtio_mem: None, base, plugged });
+        let questions = Questions { memory, ..Questions::default() };
         let answers = query_monitor_for(questions, &monitor.socket, LONG).await;
         assert_eq!(answers.unwrap().memory.unwrap().plugged, Mib(1024));
         let asked = monitor.asked.await.unwrap();
@@ -168,10 +136,7 @@ async fn virtio_mem_adds_to_the_size_of_the_guest_and_not_to_its_memory() {
     let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert_eq!(answers.allocated(), Ok(Some(Mib(3072))));
     let memory = answers.memory.unwrap();
-    assert_eq!(
-        (memory.total(), memory.virtio_mem.unwrap().requested),
-        (Mib(2048), Mib(2048))
-    );
+    assert_eq!((memory.total(), memory.virtio_mem.unwrap().requested), (Mib(2048), Mib(2048)));
 }
 
 #[tokio::test]
@@ -195,26 +160,15 @@ async fn a_guest_that_never_reported_has_no_moment() {
     let never = json!({"return": {"stats": {"stat-total-memory": u64::MAX}, "last-update": 0}});
     script[2] = answer(&never);
     let monitor = monitor(&greeting(), script);
-    let stats = query_monitor(&monitor.socket, LONG)
-        .await
-        .unwrap()
-        .guest_stats
-        .unwrap()
-        .unwrap();
-    assert_eq!(
-        (stats.last_update, stats.total, stats.available),
-        (None, None, None)
-    );
+    let stats = query_monitor(&monitor.socket, LONG).await.unwrap().guest_stats.unwrap().unwrap();
+    assert_eq!((stats.last_update, stats.total, stats.available), (None, None, None));
 }
 
 #[tokio::test]
 async fn events_in_between_are_passed_over() {
     let mut script = recorded_101();
     for line in &mut script {
-        line.insert_str(
-            0,
-            "{\"event\": \"RESUME\", \"timestamp\": {\"seconds\": 1}}\r\n",
-        );
+        line.insert_str(0, "{\"event\": \"RESUME\", \"timestamp\": {\"seconds\": 1}}\r\n");
     }
     let monitor = monitor(&greeting(), script);
     let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
@@ -303,10 +257,7 @@ async fn a_slow_qemu_answers_all_queries_and_no_connection_exceeds_the_limit() {
         let listener = UnixListener::bind(&socket).unwrap();
         let served = tokio::spawn(serve_slowly(listener, Duration::from_millis(delay_ms)));
         let answers = query_monitor(&socket, BORROW).await.unwrap();
-        assert!(
-            answers.memory.is_ok() && answers.vcpus.is_ok(),
-            "{answers:?}"
-        );
+        assert!(answers.memory.is_ok() && answers.vcpus.is_ok(), "{answers:?}");
         let lengths = served.await.unwrap();
         assert_eq!(lengths.len(), connections);
         assert!(lengths.iter().all(|length| *length < BORROW), "{lengths:?}");
@@ -362,15 +313,7 @@ async fn a_socket_that_is_missing_or_has_no_listener_is_unreachable() {
 async fn hostile_talk_is_an_error_and_nothing_worse() {
     let endless = "x".repeat(2 << 20);
     let deep = format!("{}\n", "[".repeat(100_000));
-    let hostile = [
-        "{}\n",
-        "nonsense\n",
-        "\u{1b}[2J\n",
-        "{\"QMP\": 1",
-        "",
-        &endless,
-        &deep,
-    ];
+    let hostile = ["{}\n", "nonsense\n", "\u{1b}[2J\n", "{\"QMP\": 1", "", &endless, &deep];
     for greeting in hostile {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("101.qmp");
@@ -414,29 +357,18 @@ async fn disk_reads_are_the_sum_of_all_disks_and_their_failure_keeps_the_other_a
     let ask = async |body: Value| {
         let mut script = recorded_101();
         script.push(answer(&body));
-        let questions = Questions {
-            disk_reads: true,
-            ..Questions::SIZES
-        };
+        let questions = Questions { disk_reads: true, ..Questions::SIZES };
         let monitor = monitor(&greeting(), script);
-        query_monitor_for(questions, &monitor.socket, LONG)
-            .await
-            .unwrap()
+        query_monitor_for(questions, &monitor.socket, LONG).await.unwrap()
     };
     // `parent` is the file below the disk, whose counters must not be added.
     let disk = |bytes: u64| json!({"stats": {"rd_bytes": bytes, "rd_operations": 2}, "parent": {"stats": {"rd_bytes": 7}}});
     let answers = ask(json!({"return": [disk(512), disk(4096)]})).await;
-    assert_eq!(
-        (&answers.disk_reads, answers.failure()),
-        (&Some(Ok(4608)), None)
-    );
+    assert_eq!((&answers.disk_reads, answers.failure()), (&Some(Ok(4608)), None));
 
     let answers = ask(json!({"error": {"class": "GenericError", "desc": "no disks"}})).await;
     let failure = answers.failure().unwrap();
-    assert!(
-        failure.starts_with("query-blockstats") && failure.ends_with("no disks"),
-        "{failure}"
-    );
+    assert!(failure.starts_with("query-blockstats") && failure.ends_with("no disks"), "{failure}");
     assert!(answers.guest_stats.is_ok() && answers.memory.is_ok());
 }
 
@@ -452,23 +384,13 @@ fn statistics_of_age(seconds: i64) -> Value {
 async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes_or_it_falls_silent() {
     let first = monitor(&greeting(), recorded_101());
     let mut questions = Questions {
-        memory: Some(MemorySize {
-            base: Mib(1024),
-            plugged: Mib(1024),
-            virtio_mem: None,
-        }),
+        memory: Some(MemorySize { base: Mib(1024), plugged: Mib(1024), virtio_mem: None }),
         ..Questions::default()
     };
-    let whole = query_monitor_for(questions, &first.socket, LONG)
-        .await
-        .unwrap();
+    let whole = query_monitor_for(questions, &first.socket, LONG).await.unwrap();
     questions.at_rest = whole.at_rest();
     let all = &["qom-get", "query-status", "query-balloon"][..];
-    for (total, age, asked) in [
-        (None, 1, &all[..1]),
-        (Some(1 << 30), 1, all),
-        (None, 60, all),
-    ] {
+    for (total, age, asked) in [(None, 1, &all[..1]), (Some(1 << 30), 1, all), (None, 60, all)] {
         let mut script = recorded_101();
         script.swap(1, 2);
         let mut line = statistics_of_age(age);
@@ -477,15 +399,10 @@ async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes_or_it_
         }
         script[1] = answer(&line);
         let monitor = monitor(&greeting(), script);
-        let answers = query_monitor_for(questions, &monitor.socket, LONG)
-            .await
-            .unwrap();
+        let answers = query_monitor_for(questions, &monitor.socket, LONG).await.unwrap();
         assert_eq!(monitor.asked.await.unwrap()[1..], *asked);
         assert_eq!(answers.repeats_sizes, asked != all);
-        assert_eq!(
-            (answers.allocated(), &answers.status),
-            (whole.allocated(), &whole.status)
-        );
+        assert_eq!((answers.allocated(), &answers.status), (whole.allocated(), &whole.status));
     }
 }
 
@@ -523,10 +440,7 @@ async fn a_fetch_reads_until_the_statistics_change() {
     assert_eq!(stats.available, Some(Mib(1)));
     assert!(stats.fetched.is_some());
 
-    let last = LastFetch {
-        began: Instant::now(),
-        digest: stats.digest,
-    };
+    let last = LastFetch { began: Instant::now(), digest: stats.digest };
     let (answers, asked) = fetch(&[false], Some(last)).await;
     assert_eq!(asked[1..], ["qom-set", "qom-set", "qom-get"]);
     assert!(answers.guest_stats.unwrap().unwrap().fetched.is_some());
@@ -560,17 +474,11 @@ async fn a_fetch_that_times_out_still_switches_the_polling_on() {
             }
             // QEMU drops the rest of its input if an answer finds the connection closed.
             let reply = json!({"return": {"last-update": 0}, "id": command["id"]});
-            writing
-                .write_all(format!("{reply}\n").as_bytes())
-                .await
-                .unwrap();
+            writing.write_all(format!("{reply}\n").as_bytes()).await.unwrap();
         }
         intervals
     });
-    let questions = Questions {
-        polling: Polling::Fetch,
-        ..Questions::default()
-    };
+    let questions = Questions { polling: Polling::Fetch, ..Questions::default() };
     let answers = query_monitor_for(questions, &socket, LONG).await.unwrap();
     assert!(answers.is_memory_cut_off());
     tokio::time::resume();

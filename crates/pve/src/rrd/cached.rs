@@ -52,15 +52,9 @@ pub async fn cpu_records(
             GuestKind::Qemu => "cpu maxcpu",
             GuestKind::Lxc => "cpu maxcpu mem",
         };
-        Connection { stream, columns }
-            .all_files(vm, now.as_millis() / 1000)
-            .await
+        Connection { stream, columns }.all_files(vm, now.as_millis() / 1000).await
     };
-    match timeout(WITHIN, read)
-        .await
-        .map_err(io::Error::from)
-        .flatten()
-    {
+    match timeout(WITHIN, read).await.map_err(io::Error::from).flatten() {
         Ok(answer) => answer.map_err(RrdcachedError::NoFile),
         Err(error) => Err(RrdcachedError::Unavailable { socket, error }),
     }
@@ -143,10 +137,7 @@ impl Connection {
 
     async fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::with_capacity(64);
-        (&mut self.stream)
-            .take(LINE_MAX)
-            .read_until(b'\n', &mut line)
-            .await?;
+        (&mut self.stream).take(LINE_MAX).read_until(b'\n', &mut line).await?;
         match line.last() {
             Some(b'\n') => Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned()),
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -185,9 +176,6 @@ fn append(all: &mut Vec<CpuRecord>, later: Vec<CpuRecord>) {
         later
             .into_iter()
             .filter(|record| record.to > end)
-            .map(|record| CpuRecord {
-                from: record.from.max(end),
-                ..record
-            }),
+            .map(|record| CpuRecord { from: record.from.max(end), ..record }),
     );
 }

@@ -31,9 +31,7 @@ pub struct CpuRecord {
 pub(super) fn records(means: &[RrdPoint], maxima: &[RrdPoint]) -> Vec<CpuRecord> {
     let moment = |point: &RrdPoint| Moment::from_millis(point.time.saturating_mul(1000));
     let record = |(before, mean): (&RrdPoint, &RrdPoint)| {
-        let max = maxima[maxima
-            .binary_search_by_key(&mean.time, |max| max.time)
-            .ok()?];
+        let max = maxima[maxima.binary_search_by_key(&mean.time, |max| max.time).ok()?];
         Some(CpuRecord {
             from: moment(before),
             to: moment(mean),
@@ -44,11 +42,7 @@ pub(super) fn records(means: &[RrdPoint], maxima: &[RrdPoint]) -> Vec<CpuRecord>
             memory_peak: max.mebibytes(),
         })
     };
-    means
-        .iter()
-        .zip(means.iter().skip(1))
-        .filter_map(record)
-        .collect()
+    means.iter().zip(means.iter().skip(1)).filter_map(record).collect()
 }
 
 impl Pvesh {

@@ -26,10 +26,8 @@ fn destruction(line: &str) -> Option<(VmId, Moment)> {
     let mut words = line.split(' ');
     let (upid, end, status) = (words.next()?, words.next()?, words.next()?);
     let mut fields = upid.split(':').skip(5);
-    let is_done = matches!(
-        (fields.next()?, status),
-        ("qmdestroy" | "vzdestroy", "OK" | "WARNINGS:")
-    );
+    let is_done =
+        matches!((fields.next()?, status), ("qmdestroy" | "vzdestroy", "OK" | "WARNINGS:"));
     let end = i64::from(u32::from_str_radix(end, 16).ok()?);
     let vm = fields.next()?.parse().ok()?;
     is_done.then_some((vm, Moment::from_millis(end * 1000)))
@@ -48,10 +46,7 @@ mod tests {
         };
         assert_eq!(end("qmdestroy:101", "OK"), Some((101, 16_000)));
         assert_eq!(end("vzdestroy:200", "WARNINGS: 1"), Some((200, 16_000)));
-        assert_eq!(
-            end("qmdestroy:101", "VM 101 is running - destroy failed"),
-            None
-        );
+        assert_eq!(end("qmdestroy:101", "VM 101 is running - destroy failed"), None);
         assert_eq!(end("qmstart:101", "OK"), None);
         assert_eq!(destruction("UPID:"), None);
     }

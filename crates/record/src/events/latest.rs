@@ -152,10 +152,7 @@ mod tests {
             vm: (!n.is_multiple_of(11)).then_some(vm),
             kind: match n % 2 {
                 0 => EventKind::Stopped { why },
-                _ => EventKind::Degraded {
-                    what: vm_autoscale_model::Problem::History,
-                    why,
-                },
+                _ => EventKind::Degraded { what: vm_autoscale_model::Problem::History, why },
             },
         }
     }
@@ -174,35 +171,14 @@ mod tests {
         let (all, _) = read(dir.path()).unwrap();
         let at = |n: i64| Some(Moment::from_millis(n * 1000));
         let vm = |id: u32| id.try_into().unwrap();
-        let search = Search {
-            last: 50,
-            ..Search::default()
-        };
+        let search = Search { last: 50, ..Search::default() };
         let searches = [
             search.clone(),
-            Search {
-                last: 0,
-                ..search.clone()
-            },
-            Search {
-                last: usize::MAX,
-                ..search.clone()
-            },
-            Search {
-                vm: Some(vm(103)),
-                last: 600,
-                ..search.clone()
-            },
-            Search {
-                hidden: (101..110).map(vm).collect(),
-                last: 700,
-                ..search.clone()
-            },
-            Search {
-                from: at(3990),
-                to: at(4010),
-                ..search
-            },
+            Search { last: 0, ..search.clone() },
+            Search { last: usize::MAX, ..search.clone() },
+            Search { vm: Some(vm(103)), last: 600, ..search.clone() },
+            Search { hidden: (101..110).map(vm).collect(), last: 700, ..search.clone() },
+            Search { from: at(3990), to: at(4010), ..search },
         ];
         let is_stop = |kind: &EventKind| matches!(kind, EventKind::Stopped { .. });
         for search in searches {
@@ -227,10 +203,7 @@ mod tests {
         fs::create_dir(rotated_file(dir.path())).unwrap();
         write(&current_file(dir.path()), 0..200);
         let find = |last| {
-            let search = Search {
-                last,
-                ..Search::default()
-            };
+            let search = Search { last, ..Search::default() };
             latest(dir.path(), &search, |_| true).map(|events| events.len())
         };
         assert_eq!(find(200).unwrap(), 200);

@@ -46,11 +46,7 @@ impl FromStr for EventCursor {
     fn from_str(text: &str) -> Result<Self, InvalidEventId> {
         let numbers: Result<Vec<u64>, _> = text.split('-').map(str::parse).collect();
         match numbers.as_deref() {
-            Ok(&[inode, created, offset]) => Ok(Self {
-                inode,
-                created,
-                offset,
-            }),
+            Ok(&[inode, created, offset]) => Ok(Self { inode, created, offset }),
             _ => Err(InvalidEventId),
         }
     }
@@ -80,11 +76,7 @@ pub fn since(directory: &Path, place: Option<EventCursor>) -> io::Result<NewEven
         files.extend(open(&path)?);
     }
     let Some((newest, _)) = files.last() else {
-        return Ok(NewEvents {
-            lines: Vec::new(),
-            end: None,
-            lost: false,
-        });
+        return Ok(NewEvents { lines: Vec::new(), end: None, lost: false });
     };
 
     // If neither file contains `place` any more, events are lost, and reading continues at the end.
@@ -96,10 +88,7 @@ pub fn since(directory: &Path, place: Option<EventCursor>) -> io::Result<NewEven
     let mut at = match (place, known) {
         (_, Some(known)) => known,
         (Some(_), None) => newest,
-        (None, _) => EventCursor {
-            offset: 0,
-            ..newest
-        },
+        (None, _) => EventCursor { offset: 0, ..newest },
     };
     let lost = place.is_some() && known.is_none();
 
@@ -126,11 +115,7 @@ pub fn since(directory: &Path, place: Option<EventCursor>) -> io::Result<NewEven
             break;
         }
     }
-    Ok(NewEvents {
-        lines,
-        end: Some(at),
-        lost,
-    })
+    Ok(NewEvents { lines, end: Some(at), lost })
 }
 
 /// Opens the file at `path` and returns its current end; `None` if the file does not exist.
@@ -159,11 +144,7 @@ mod tests {
 
     fn add(directory: &Path, text: &str) {
         let mut file = fs::OpenOptions::new();
-        let mut file = file
-            .create(true)
-            .append(true)
-            .open(current_file(directory))
-            .unwrap();
+        let mut file = file.create(true).append(true).open(current_file(directory)).unwrap();
         file.write_all(text.as_bytes()).unwrap();
     }
 
@@ -206,15 +187,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         add(dir.path(), "1\n");
         let now = end(dir.path()).unwrap().unwrap();
-        let gone = EventCursor {
-            inode: now.inode + 1,
-            ..now
-        };
-        let deleted_with_the_same_inode = EventCursor {
-            created: now.created + 1,
-            offset: 0,
-            ..now
-        };
+        let gone = EventCursor { inode: now.inode + 1, ..now };
+        let deleted_with_the_same_inode =
+            EventCursor { created: now.created + 1, offset: 0, ..now };
         for place in [gone, deleted_with_the_same_inode] {
             let added = since(dir.path(), Some(place)).unwrap();
             assert_eq!((added.lines.len(), added.lost), (0, true));

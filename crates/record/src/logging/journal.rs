@@ -65,10 +65,7 @@ impl Sink for Journald {
     }
 
     fn own_line(text: String) -> Entry {
-        Entry {
-            metadata: &OWN_LINE,
-            values: vec![Some(text)],
-        }
+        Entry { metadata: &OWN_LINE, values: vec![Some(text)] }
     }
 }
 

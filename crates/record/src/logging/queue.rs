@@ -38,10 +38,7 @@ pub(super) struct Lines<L> {
 
 impl<L> Clone for Lines<L> {
     fn clone(&self) -> Self {
-        Self {
-            queue: self.queue.clone(),
-            dropped: Arc::clone(&self.dropped),
-        }
+        Self { queue: self.queue.clone(), dropped: Arc::clone(&self.dropped) }
     }
 }
 
@@ -158,10 +155,7 @@ mod tests {
     fn a_log_that_hangs_drops_and_counts_lines_and_does_not_block_the_caller() {
         let (open, gate) = sync_channel(0);
         let written = Arc::default();
-        let sink = Slow {
-            gate,
-            written: Arc::clone(&written),
-        };
+        let sink = Slow { gate, written: Arc::clone(&written) };
         let lines = Lines::for_sink(sink).unwrap();
         for line in 0..WAITING + 100 {
             lines.add(line.to_string());
@@ -172,10 +166,7 @@ mod tests {
         let mut written = written.lock().unwrap();
         assert_eq!(written.remove(0), "0");
         let lost = written.remove(0);
-        assert!(
-            lost.ends_with("log lines were dropped because the log was blocked"),
-            "{lost}"
-        );
+        assert!(lost.ends_with("log lines were dropped because the log was blocked"), "{lost}");
         assert_eq!(written[0], "1");
         let lost: usize = lost.split(' ').next().unwrap().parse().unwrap();
         assert_eq!(written.len() + 1 + lost, WAITING + 100);

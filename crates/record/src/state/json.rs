@@ -51,11 +51,7 @@ struct Readings {
 
 impl ResourceJson {
     fn resource(&self) -> Resource {
-        if self.unit == Resource::Memory.unit() {
-            Resource::Memory
-        } else {
-            Resource::Cpu
-        }
+        if self.unit == Resource::Memory.unit() { Resource::Memory } else { Resource::Cpu }
     }
 }
 
@@ -84,16 +80,10 @@ impl From<ResourceState> for ResourceJson {
             outlook: state.outlook,
             peaks: state.peaks,
             small_cache: state.small_cache,
-            outcome: state
-                .last
-                .as_ref()
-                .map(|done| done.outcome.word().to_owned()),
+            outcome: state.last.as_ref().map(|done| done.outcome.word().to_owned()),
             outcome_at: state.last.as_ref().map(|done| done.at),
             last: state.last,
-            readings: Readings {
-                need: state.need,
-                allocation: state.allocation,
-            },
+            readings: Readings { need: state.need, allocation: state.allocation },
         }
     }
 }

@@ -86,9 +86,9 @@ fn is_replaced(problem: &Problem, verdict: &Verdict) -> bool {
     match verdict.reason {
         _ if problem.resource().is_none() => false,
         Reason::Unmeasured { .. }
-        | Reason::Fixed {
-            why: FixedBy::CpuOff | FixedBy::MemoryOff | FixedBy::AmbiguousLimit,
-        } => true,
+        | Reason::Fixed { why: FixedBy::CpuOff | FixedBy::MemoryOff | FixedBy::AmbiguousLimit } => {
+            true
+        }
         Reason::NoMethod { .. } => is_checked_last || verdict.need.value().is_none(),
         Reason::BackingOff { .. }
         | Reason::BudgetUsedUp { .. }

@@ -45,10 +45,7 @@ impl EarlierProblems {
             };
             open.insert(begun, (event.vm.clone(), event.at));
         }
-        Self {
-            open,
-            started: None,
-        }
+        Self { open, started: None }
     }
 
     /// Removes `problem`, which still exists. Returns the time of its report, if there was one.

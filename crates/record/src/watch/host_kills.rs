@@ -29,11 +29,7 @@ pub(super) struct Kill {
 impl Kill {
     /// A kill in the container `vm`, which keeps running.
     pub(super) fn in_container(vm: VmRef, at: Moment) -> Self {
-        Self {
-            why: present::killed_in_container(&vm.name, at),
-            vm: Some(vm),
-            at,
-        }
+        Self { why: present::killed_in_container(&vm.name, at), vm: Some(vm), at }
     }
 
     fn is_in_container(&self) -> bool {
@@ -78,9 +74,7 @@ impl HostKills {
         self.running = running;
 
         // The counter starts at zero again if systemd has removed the empty control group.
-        let new = count
-            .zip(self.count)
-            .map_or(0, |(now, before)| now.saturating_sub(before));
+        let new = count.zip(self.count).map_or(0, |(now, before)| now.saturating_sub(before));
         self.count = count.or(self.count);
         if new > 0 {
             self.unexplained = Some((new + self.unexplained.map_or(0, |(count, _)| count), now));
@@ -92,10 +86,8 @@ impl HostKills {
         };
 
         let victims = Vec::from_iter(earlier.into_iter().chain(stopped));
-        let (is_certain, left) = (
-            victims.len() as u64 <= kills,
-            kills.saturating_sub(victims.len() as u64),
-        );
+        let (is_certain, left) =
+            (victims.len() as u64 <= kills, kills.saturating_sub(victims.len() as u64));
         let is_overdue = now.since(at).max(at.since(now)) >= STOPS_WITHIN;
         self.unexplained = (left > 0 && !is_overdue).then_some((left, at));
         let mut found = Vec::from_iter(victims.into_iter().map(|vm| Kill {
@@ -110,8 +102,7 @@ impl HostKills {
         }));
         let id = |kill: &Kill| kill.vm.as_ref().map(|vm| vm.id);
         let new_victims = found.iter().map(id).collect();
-        self.recent
-            .extend(found.into_iter().map(|kill| (id(&kill), kill)));
+        self.recent.extend(found.into_iter().map(|kill| (id(&kill), kill)));
         new_victims
     }
 }
@@ -143,21 +134,13 @@ mod tests {
                     kind: Default::default(),
                 })
             };
-            let found = self.kills.follow(
-                self.now,
-                Some(count),
-                running.iter().map(vm).collect(),
-                guest,
-            );
+            let found =
+                self.kills.follow(self.now, Some(count), running.iter().map(vm).collect(), guest);
             found.iter().map(|vm| vm.map_or(0, VmId::get)).collect()
         }
 
         fn sentences(&self) -> String {
-            self.kills
-                .recent
-                .values()
-                .map(|kill| kill.why.as_str())
-                .collect()
+            self.kills.recent.values().map(|kill| kill.why.as_str()).collect()
         }
     }
 
@@ -165,33 +148,15 @@ mod tests {
     fn the_victim_is_the_vm_that_stops_with_the_kill() {
         let mut harness = Harness::default();
         assert!(
-            harness
-                .tick(5, 7, &[(101, 9), (102, 9), (103, 9), (199, 9)])
-                .is_empty(),
+            harness.tick(5, 7, &[(101, 9), (102, 9), (103, 9), (199, 9)]).is_empty(),
             "old kills"
         );
-        assert!(
-            harness
-                .tick(5, 7, &[(102, 9), (103, 9), (199, 9)])
-                .is_empty(),
-            "a shutdown"
-        );
-        assert!(
-            harness
-                .tick(5, 7, &[(102, 9), (103, 9), (199, 9)])
-                .is_empty()
-        );
-        assert!(
-            harness.tick(5, 8, &[(102, 9), (103, 9)]).is_empty(),
-            "a migration"
-        );
+        assert!(harness.tick(5, 7, &[(102, 9), (103, 9), (199, 9)]).is_empty(), "a shutdown");
+        assert!(harness.tick(5, 7, &[(102, 9), (103, 9), (199, 9)]).is_empty());
+        assert!(harness.tick(5, 8, &[(102, 9), (103, 9)]).is_empty(), "a migration");
         assert_eq!(harness.tick(5, 8, &[(103, 9)]), [102]);
         assert!(harness.sentences().ends_with("ended the QEMU of db"));
-        assert_eq!(
-            harness.tick(5, 9, &[(103, 2)]),
-            [103],
-            "it was restarted at once"
-        );
+        assert_eq!(harness.tick(5, 9, &[(103, 2)]), [103], "it was restarted at once");
 
         harness.tick(3600, 9, &[(103, 3602)]);
         assert_eq!(harness.kills.recent.len(), 1, "VM 102 is still stopped");

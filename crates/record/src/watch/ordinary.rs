@@ -21,9 +21,7 @@ pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -
         _ => false,
     };
     let has = verdict.allocation.get();
-    let is_within_max = has
-        .zip(verdict.max)
-        .is_some_and(|(has, max)| has.value() <= max.value());
+    let is_within_max = has.zip(verdict.max).is_some_and(|(has, max)| has.value() <= max.value());
     match &verdict.reason {
         Reason::NoMethod { why } => match why {
             MethodObstacle::KeepsVcpus => is_within_max,
@@ -44,9 +42,7 @@ pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -
 
 /// Whether the VM gets other methods with its next power cycle. `status` and `doctor` remind of that.
 fn is_prepared(vm: &VmView) -> bool {
-    vm.pending
-        .iter()
-        .any(|option| matches!(option.as_str(), "args" | "hotplug" | "balloon"))
+    vm.pending.iter().any(|option| matches!(option.as_str(), "args" | "hotplug" | "balloon"))
 }
 
 /// Whether a guest for which no policy runs uses all of its allocation.

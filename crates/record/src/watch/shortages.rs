@@ -77,8 +77,7 @@ impl Shortages {
 
     /// Forgets old warnings, and the readings of guests that are no longer `managed`.
     pub(super) fn retain(&mut self, now: Moment, managed: impl Fn(VmId) -> bool) {
-        self.warned
-            .retain(|_, warned| now.since(warned.lasts_until) < SHOWN);
+        self.warned.retain(|_, warned| now.since(warned.lasts_until) < SHOWN);
         self.recent.retain(|vm, _| managed(*vm));
     }
 
@@ -106,10 +105,7 @@ impl Shortages {
         let recent = self.recent.entry(vm.id).or_default();
         let loss = recent.loss(vm, verdict);
         let has = Size::from(verdict.allocation.get()?).to_mib();
-        let need = verdict
-            .need
-            .get()
-            .map_or(Mib::ZERO, |need| Size::from(need).to_mib());
+        let need = verdict.need.get().map_or(Mib::ZERO, |need| Size::from(need).to_mib());
         // A kill frees memory before the tick that shows it, so the earlier readings stay.
         if loss == Loss::NoneSeen && now.since(recent.peak.1) > EXPLAINS || need >= recent.peak.0 {
             recent.peak = (need, now);
@@ -120,19 +116,13 @@ impl Shortages {
         // A lasting problem reports a guest at its own limits.
         let is_refused = verdict.is_starved
             && is_under_pressure
-            && refusal
-                .as_ref()
-                .is_some_and(|cause| !matches!(cause, ShortageCause::Guest { .. }));
-        recent
-            .starved
-            .take_if(|(_, last)| now.since(*last) > EXPLAINS);
+            && refusal.as_ref().is_some_and(|cause| !matches!(cause, ShortageCause::Guest { .. }));
+        recent.starved.take_if(|(_, last)| now.since(*last) > EXPLAINS);
         if is_refused {
             recent.starved.get_or_insert((now, now)).1 = now;
         }
         if refusal.is_none() && loss == Loss::NoneSeen {
-            recent
-                .refusal
-                .take_if(|(cause, _)| matches!(cause, ShortageCause::Guest { .. }));
+            recent.refusal.take_if(|(cause, _)| matches!(cause, ShortageCause::Guest { .. }));
         }
         if let Some(cause) = refusal
             && (loss == Loss::NoneSeen || recent.refusal.is_none())
@@ -140,9 +130,7 @@ impl Shortages {
             recent.refusal = Some((cause, now));
         }
         let has_lasted = is_refused
-            && recent
-                .starved
-                .is_some_and(|(first, _)| now.since(first) >= REFUSAL_LASTS);
+            && recent.starved.is_some_and(|(first, _)| now.since(first) >= REFUSAL_LASTS);
         if loss == Loss::NoneSeen && !has_lasted {
             return None;
         }
@@ -157,51 +145,24 @@ impl Shortages {
         let why = shortage.sentence(vm.kind(), vm.id);
         let resource = Resource::Memory;
         let event = match loss {
-            Loss::NoneSeen => EventKind::Degraded {
-                what: Problem::Shortage(vm.id),
-                why,
-            },
-            Loss::Inferred => EventKind::ProgramKilled {
-                resource,
-                count: 1,
-                why,
-            },
-            Loss::Counted(count) => EventKind::ProgramKilled {
-                resource,
-                count,
-                why,
-            },
+            Loss::NoneSeen => EventKind::Degraded { what: Problem::Shortage(vm.id), why },
+            Loss::Inferred => EventKind::ProgramKilled { resource, count: 1, why },
+            Loss::Counted(count) => EventKind::ProgramKilled { resource, count, why },
         };
         self.record(super::vm_ref(vm), &event, now);
         Some(event)
     }
 
     fn episode(&mut self, vm: VmId, now: Moment) -> Option<&mut Warned> {
-        self.warned
-            .get_mut(&vm)
-            .filter(|warned| now.since(warned.lasts_until) < EPISODE_ENDS)
+        self.warned.get_mut(&vm).filter(|warned| now.since(warned.lasts_until) < EPISODE_ENDS)
     }
 
     fn record(&mut self, vm: VmRef, event: &EventKind, at: Moment) {
         let why = event.sentence(vm.kind).to_string();
         let has_loss = matches!(event, EventKind::ProgramKilled { .. });
         let is_only_limit = matches!(event, EventKind::WantsMore { .. });
-        let why = if is_only_limit {
-            format!("at {at}: {why}")
-        } else {
-            why
-        };
-        self.warned.insert(
-            vm.id,
-            Warned {
-                vm,
-                at,
-                why,
-                has_loss,
-                is_only_limit,
-                lasts_until: at,
-            },
-        );
+        let why = if is_only_limit { format!("at {at}: {why}") } else { why };
+        self.warned.insert(vm.id, Warned { vm, at, why, has_loss, is_only_limit, lasts_until: at });
     }
 }
 
@@ -211,11 +172,7 @@ impl Recent {
         let before = self.killed;
         // While the guest does not answer, its last number stays valid. After its restart, the number is smaller.
         self.killed = vm.memory.killed.or(before);
-        match self
-            .killed
-            .zip(before)
-            .map_or(0, |(now, before)| now.saturating_sub(before))
-        {
+        match self.killed.zip(before).map_or(0, |(now, before)| now.saturating_sub(before)) {
             0 if verdict.has_inferred_kill => Loss::Inferred,
             0 => Loss::NoneSeen,
             count => Loss::Counted(count),
@@ -231,13 +188,7 @@ impl Recent {
             }
             None => ShortageCause::Speed,
         };
-        Shortage {
-            at,
-            need,
-            had,
-            cause,
-            loss,
-        }
+        Shortage { at, need, had, cause, loss }
     }
 }
 
@@ -246,14 +197,8 @@ fn is_warning(event: &EventKind) -> bool {
     matches!(
         event,
         EventKind::ProgramKilled { .. }
-            | EventKind::Degraded {
-                what: Problem::Shortage(_),
-                ..
-            }
-            | EventKind::WantsMore {
-                resource: Resource::Memory,
-                ..
-            }
+            | EventKind::Degraded { what: Problem::Shortage(_), .. }
+            | EventKind::WantsMore { resource: Resource::Memory, .. }
     )
 }
 
@@ -284,10 +229,7 @@ fn refusal(
         }
         Reason::HostFull { .. }
         | Reason::WaitsForCapacity { .. }
-        | Reason::CutShort {
-            by: GrowthLimit::Node,
-            ..
-        } => ShortageCause::Node(obstacle),
+        | Reason::CutShort { by: GrowthLimit::Node, .. } => ShortageCause::Node(obstacle),
         Reason::Paused { .. } => ShortageCause::Pause,
         Reason::InProgress => return None,
         _ if verdict.target.is_some() => return None,

@@ -92,9 +92,7 @@ impl Life {
                 capacity: None,
                 verdicts: self.verdicts(),
             };
-            let events = self
-                .watch
-                .events(&self.snapshot, &plan, &Settings::default());
+            let events = self.watch.events(&self.snapshot, &plan, &Settings::default());
             lines.extend(events.iter().map(ToString::to_string));
             self.log.extend(events);
         }
@@ -119,16 +117,10 @@ fn a_change_that_is_never_made_is_reported_once_and_so_is_its_end() {
         ]
     );
     let lasting = life.watch.lasting_problems();
-    assert_eq!(
-        (lasting[0].vm.map(VmId::get), lasting.len()),
-        (Some(101), 1)
-    );
+    assert_eq!((lasting[0].vm.map(VmId::get), lasting.len()), (Some(101), 1));
     let lines = life.live(60, |_| {});
     assert_eq!(lines.len(), 1);
-    assert!(
-        lines[0].ends_with("the VM's CPU can be changed again"),
-        "{lines:?}"
-    );
+    assert!(lines[0].ends_with("the VM's CPU can be changed again"), "{lines:?}");
     assert!(life.watch.lasting_problems().is_empty());
 }
 
@@ -139,17 +131,13 @@ fn a_node_gets_three_minutes_after_its_boot_to_join_the_cluster() {
     let alone = |life: &mut Life| {
         life.snapshot.cluster.quorate = Reading::known(false, life.snapshot.at, Source::Pvestatd)
     };
-    assert_eq!(
-        [170, 20].map(|seconds| life.live(seconds, alone).len()),
-        [0, 1]
-    );
+    assert_eq!([170, 20].map(|seconds| life.live(seconds, alone).len()), [0, 1]);
 }
 
 #[test]
 fn an_offline_node_is_one_event_and_no_lasting_problem() {
     let (mut life, problem) = (Life::new(), Problem::NodeOffline("pve3".parse().unwrap()));
-    life.watch
-        .set_problem(problem.clone(), Some("off".to_owned()));
+    life.watch.set_problem(problem.clone(), Some("off".to_owned()));
     assert_eq!(life.live(600, |_| {}).len(), 1);
     assert!(life.watch.is_reported(&problem) && life.watch.lasting_problems().is_empty());
 }
@@ -205,11 +193,8 @@ fn the_end_of_a_problem_of_etc_pve_names_its_cause_and_its_duration() {
     ] {
         let mut life = Life::new();
         life.live(1, |life| {
-            life.snapshot.cluster.quorate = if is_lost {
-                known(false, life)
-            } else {
-                Reading::unknown("no answer")
-            };
+            life.snapshot.cluster.quorate =
+                if is_lost { known(false, life) } else { Reading::unknown("no answer") };
         });
         let lines = life.live(1, |life| life.snapshot.cluster.quorate = known(true, life));
         assert_eq!(lines, [end]);
@@ -234,11 +219,7 @@ fn a_disk_and_a_pvedaemon_that_come_and_go_are_reported_three_times_each() {
 fn at_its_maximum() -> Life {
     let mut life = Life::new();
     let cores = |cores| Amount::Cpu(Cores::whole(cores));
-    life.reason = Some(Reason::AtMax {
-        max: cores(2),
-        wants: cores(4),
-        is_ceiling: false,
-    });
+    life.reason = Some(Reason::AtMax { max: cores(2), wants: cores(4), is_ceiling: false });
     assert_eq!(life.live(70, |_| {}).len(), 2, "one for each resource");
     life
 }
@@ -246,11 +227,7 @@ fn at_its_maximum() -> Life {
 #[test]
 fn a_problem_that_a_pause_or_a_lock_hides_has_not_ended() {
     let (by, lock) = ("root@pam".to_owned(), "backup".to_owned());
-    for hides in [
-        Reason::Paused { by },
-        Reason::Locked { lock },
-        Reason::NoQuorum,
-    ] {
+    for hides in [Reason::Paused { by }, Reason::Locked { lock }, Reason::NoQuorum] {
         let mut life = at_its_maximum();
         life.reason = Some(hides);
         assert_eq!(life.live(600, |_| {}), [""; 0]);
@@ -266,14 +243,8 @@ fn a_problem_that_a_pause_or_a_lock_hides_has_not_ended() {
 fn the_end_of_a_problem_says_that_the_vm_was_stopped_moved_or_released() {
     let node = "pve2".parse().unwrap();
     for (reason, text) in [
-        (
-            Some(Reason::NotRunning),
-            "the guest is not running any more",
-        ),
-        (
-            Some(Reason::OtherNode { node }),
-            "the guest is on another node now",
-        ),
+        (Some(Reason::NotRunning), "the guest is not running any more"),
+        (Some(Reason::OtherNode { node }), "the guest is on another node now"),
         (None, "the guest is not managed any more"),
     ] {
         let mut life = at_its_maximum();
@@ -333,9 +304,7 @@ fn a_policy_program_that_fails_is_a_problem_whatever_the_decision_says() {
     let mut settings = Settings::default();
     let own = settings.profiles.get_mut("default").unwrap();
     own.policy = PolicyKind::Command;
-    own.command = ["/usr/bin/python3", "/opt/policy.py"]
-        .map(str::to_owned)
-        .into();
+    own.command = ["/usr/bin/python3", "/opt/policy.py"].map(str::to_owned).into();
     let mut asked = vm(101);
     let failed = ProgramAnswer::after_answer(None, Err("has ended".to_owned()), Moment::default());
     asked.answers.insert(Resource::Memory, failed);
@@ -352,9 +321,7 @@ fn a_policy_program_that_fails_is_a_problem_whatever_the_decision_says() {
 #[test]
 fn a_clock_that_is_set_back_does_not_delay_a_report() {
     let mut life = Life::new();
-    life.reason = Some(Reason::Unmeasured {
-        why: Missing::Text("gone".to_owned()),
-    });
+    life.reason = Some(Reason::Unmeasured { why: Missing::Text("gone".to_owned()) });
     assert!(life.live(10, |_| ()).is_empty());
     life.snapshot.at = life.snapshot.at - RECURRENCE_WINDOW;
     assert!(!life.live(15, |_| ()).is_empty());
@@ -363,9 +330,7 @@ fn a_clock_that_is_set_back_does_not_delay_a_report() {
 #[test]
 fn a_clock_that_is_set_forward_does_not_hasten_a_report() {
     let mut life = Life::new();
-    life.reason = Some(Reason::Unmeasured {
-        why: Missing::Text("gone".to_owned()),
-    });
+    life.reason = Some(Reason::Unmeasured { why: Missing::Text("gone".to_owned()) });
     assert!(life.live(10, |_| ()).is_empty());
     life.snapshot.at = life.snapshot.at + RECURRENCE_WINDOW;
     life.watch.postpone(RECURRENCE_WINDOW);
@@ -376,18 +341,14 @@ fn a_clock_that_is_set_forward_does_not_hasten_a_report() {
 #[test]
 fn a_guest_without_statistics_is_reported_only_after_the_time_of_a_boot() {
     let mut life = Life::new();
-    life.reason = Some(Reason::Unmeasured {
-        why: Missing::PageCache,
-    });
+    life.reason = Some(Reason::Unmeasured { why: Missing::PageCache });
     let silent = |life: &mut Life| {
         let vm = life.snapshot.vms.values_mut().next().unwrap();
         vm.memory.need = Reading::unknown("the guest's balloon driver does not answer");
     };
     let mut about_memory = |seconds| {
         let lines = life.live(seconds, silent).into_iter();
-        lines
-            .filter(|line| line.contains("not change memory"))
-            .count()
+        lines.filter(|line| line.contains("not change memory")).count()
     };
     assert_eq!(about_memory(290), 0);
     assert_eq!(about_memory(20), 1);
@@ -406,11 +367,7 @@ fn report_after_cut(vmid: u32, verdict: &str, at: Moment) -> Option<Arc<NeedRepo
     }))
     .unwrap();
     guest.cpu.grow_to = None;
-    Some(Arc::new(NeedReport::new(
-        at,
-        guest.node.clone(),
-        vec![guest],
-    )))
+    Some(Arc::new(NeedReport::new(at, guest.node.clone(), vec![guest])))
 }
 
 #[test]
@@ -430,16 +387,14 @@ fn an_unmanaged_guest_that_starves_after_rightsize_is_one_warning_with_the_undo(
     assert!(lines.concat().contains("no longer starved"), "{lines:?}");
 
     let long_ago = at - Duration::from_secs(40 * 86_400);
-    life.watch
-        .note_report(report_after_cut(117, "starved", long_ago));
+    life.watch.note_report(report_after_cut(117, "starved", long_ago));
     assert_eq!(life.live(300, |_| {}), [""; 0]);
 }
 
 #[test]
 fn the_alert_for_a_starved_guest_has_the_line_of_the_report() {
     let mut life = Life::new();
-    life.watch
-        .note_report(report_after_cut(101, "starved", Moment::default()));
+    life.watch.note_report(report_after_cut(101, "starved", Moment::default()));
     life.reason = Some(Reason::AtMax {
         max: Amount::Memory(Mib::gib(4)),
         wants: Amount::Memory(Mib::gib(5)),

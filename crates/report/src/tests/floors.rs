@@ -21,11 +21,7 @@ fn percent(number: u64) -> Bound<Mib> {
 }
 
 fn earlier(peak: f64, has: f64) -> DailyPeak {
-    DailyPeak {
-        day: quarter(0),
-        peak,
-        has,
-    }
+    DailyPeak { day: quarter(0), peak, has }
 }
 
 #[test]
@@ -86,18 +82,12 @@ fn a_second_cut_needs_a_week_at_the_new_size_and_keeps_the_percentage_of_the_old
     case.rightsized = Some(Rightsized {
         at: quarter(0),
         cpu: None,
-        memory: Some(Resized {
-            from: 16_384.0,
-            to: 8192.0,
-            pending: false,
-        }),
+        memory: Some(Resized { from: 16_384.0, to: 8192.0, pending: false }),
     });
     assert_eq!(case.assess().memory.advised, Some(4096.0));
     case.set_minimum(percent(35));
     assert_eq!(case.assess().memory.advised, Some(5760.0));
-    case.memory[..96]
-        .iter_mut()
-        .for_each(|span| span.has = 16_384.0);
+    case.memory[..96].iter_mut().for_each(|span| span.has = 16_384.0);
     assert_eq!(case.assess().memory.no_advice, Some(NoAdvice::TooEarly));
 }
 
@@ -106,21 +96,14 @@ fn an_earlier_peak_forbids_a_cut_until_the_admin_has_set_a_size_below_it() {
     let mut case = case(PLAIN, 1.5, 1000);
     case.earlier = vec![earlier(7900.0, 8192.0), earlier(1000.0, 8192.0)];
     let memory = case.assess().memory;
-    assert_eq!(
-        (memory.peak, memory.size, memory.advised),
-        (Some(7900.0), Some(8192.0), None)
-    );
+    assert_eq!((memory.peak, memory.size, memory.advised), (Some(7900.0), Some(8192.0), None));
     let way = "if the peak of 1970-01-01 is obsolete, set 4 GiB in Proxmox VE";
     assert_eq!(words::floors(Resource::Memory, &memory), [way]);
 
     case.earlier.push(earlier(12_000.0, 16_384.0));
     assert_eq!(case.assess().memory.advised, Some(4096.0));
     case.configured = Some(VmConfig::parse(PLAIN).configured_options());
-    assert_eq!(
-        case.assess().memory.advised,
-        None,
-        "the agent can have added that memory"
-    );
+    assert_eq!(case.assess().memory.advised, None, "the agent can have added that memory");
 }
 
 proptest! {

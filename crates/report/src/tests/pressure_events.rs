@@ -15,12 +15,7 @@ pub(super) fn pressure_event(
     lasts: bool,
 ) -> PressureEvent {
     let last = quarter(WEEK) - QUARTER * 96 * days_ago;
-    PressureEvent {
-        kind,
-        last,
-        size,
-        lasts,
-    }
+    PressureEvent { kind, last, size, lasts }
 }
 
 #[test]
@@ -36,10 +31,7 @@ fn each_pressure_event_starves_while_it_lasts_and_then_forbids_its_size() {
 
         case.pressure_events = vec![pressure_event(kind, 20, 8192.0, false)];
         let memory = case.assess().memory;
-        assert!(
-            memory.verdict == Fits && memory.size >= Some(8192.0),
-            "{kind:?}"
-        );
+        assert!(memory.verdict == Fits && memory.size >= Some(8192.0), "{kind:?}");
         assert!(kind == OomKill || memory.no_advice == Some(NoAdvice::WasUnderPressure));
 
         case.reading.memory_need = Ok(Mib(1000));
@@ -64,22 +56,11 @@ fn a_kill_that_only_the_kernel_has_counted_forbids_a_cut_and_asks_for_no_more() 
     let mut case = case(PLAIN, 1.5, 1000);
     case.reading.kills = 2;
     let memory = case.assess().memory;
-    assert_eq!(
-        (memory.verdict, memory.size, memory.advised),
-        (Fits, Some(8192.0), None)
-    );
-    assert!(
-        words::no_advice(Resource::Memory, &memory)
-            .unwrap()
-            .contains("2 OOM kills")
-    );
+    assert_eq!((memory.verdict, memory.size, memory.advised), (Fits, Some(8192.0), None));
+    assert!(words::no_advice(Resource::Memory, &memory).unwrap().contains("2 OOM kills"));
 
     case.pressure_events = vec![pressure_event(OomKill, 20, 2048.0, false)];
-    assert_eq!(
-        case.assess().memory.advised,
-        Some(4096.0),
-        "the agent knows the size of that time"
-    );
+    assert_eq!(case.assess().memory.advised, Some(4096.0), "the agent knows the size of that time");
 }
 
 #[test]
@@ -108,12 +89,9 @@ fn a_shortage_ends_with_a_larger_size_and_a_kill_begins_the_week_again() {
 #[test]
 fn kills_on_three_days_of_a_week_are_starvation() {
     let mut case = case(CONTAINER, 0.5, 1000);
-    case.pressure_events = [1, 2]
-        .map(|day| pressure_event(OomKill, day, 8192.0, false))
-        .to_vec();
+    case.pressure_events = [1, 2].map(|day| pressure_event(OomKill, day, 8192.0, false)).to_vec();
     assert_eq!(case.assess().verdict, Fits);
-    case.pressure_events
-        .push(pressure_event(OomKill, 5, 8192.0, false));
+    case.pressure_events.push(pressure_event(OomKill, 5, 8192.0, false));
     assert_eq!(case.assess().verdict, Starved);
 }
 
@@ -175,11 +153,7 @@ fn a_pending_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
     assert_eq!(waits.assess().memory.no_advice, Some(NoAdvice::Pending));
     assert_eq!(waits.assess().rightsize_problem(quarter(WEEK)), None);
     waits.memory[9].peak = 4000.0;
-    assert_eq!(
-        waits.assess().memory.advised,
-        Some(5632.0),
-        "the peak has risen"
-    );
+    assert_eq!(waits.assess().memory.advised, Some(5632.0), "the peak has risen");
 
     assert_eq!(waits.commands()[0], "rightsize 101 --undo");
     waits.memory[9].peak = 5000.0;
@@ -191,11 +165,7 @@ fn a_pending_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
     let mut starved = case(PLAIN, 1.5, 8100);
     starved.rightsized = cut(16_384.0, 8192.0, false);
     assert_eq!(starved.commands()[0], "rightsize 101 --undo");
-    let problem = |days: u32| {
-        starved
-            .assess()
-            .rightsize_problem(quarter(WEEK + 96 * days))
-    };
+    let problem = |days: u32| starved.assess().rightsize_problem(quarter(WEEK + 96 * days));
     assert_eq!(
         problem(30).unwrap(),
         "the VM is starved of memory, and `rightsize` reduced it from 16 GiB to 8 GiB; \

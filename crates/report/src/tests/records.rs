@@ -26,32 +26,12 @@ fn the_records_end_at_a_trace_of_another_guest() {
     let resized = |from| [records(0..40, 2.0), records(from..100, 4.0)].concat();
     for (what, all, [earliest, proven], begin) in [
         ("a stopped guest", around(stopped), [0, 100], Some(0)),
-        (
-            "a reboot of the node",
-            around(records(42..60, 4.0)),
-            [0, 100],
-            Some(0),
-        ),
-        (
-            "hours without a guest",
-            around(Vec::new()),
-            [0, 100],
-            Some(60),
-        ),
-        (
-            "samples from before the gap",
-            around(Vec::new()),
-            [0, 30],
-            Some(0),
-        ),
+        ("a reboot of the node", around(records(42..60, 4.0)), [0, 100], Some(0)),
+        ("hours without a guest", around(Vec::new()), [0, 100], Some(60)),
+        ("samples from before the gap", around(Vec::new()), [0, 30], Some(0)),
         ("more cores", resized(40), [0, 100], Some(0)),
         ("other cores after a gap", resized(42), [0, 100], Some(42)),
-        (
-            "a known creation",
-            records(0..100, 4.0),
-            [71, 100],
-            Some(72),
-        ),
+        ("a known creation", records(0..100, 4.0), [71, 100], Some(72)),
         ("a gap until now", records(0..40, 4.0), [0, 100], None),
     ] {
         let [earliest, proven] = [earliest, proven].map(quarter);
@@ -69,18 +49,9 @@ fn half_days_hide_no_nightly_shortage_and_make_none_of_one_night() {
             (span.mean, span.peak) = (4.0, 4.0);
         }
         let half_day = |index: u32| {
-            let (mean, peak) = if is_nightly && index.is_multiple_of(2) {
-                (0.7, 4.0)
-            } else {
-                (0.4, 0.4)
-            };
-            NeedSpan {
-                from: quarter(48 * index),
-                length: QUARTER * 48,
-                mean,
-                peak,
-                has: 4.0,
-            }
+            let (mean, peak) =
+                if is_nightly && index.is_multiple_of(2) { (0.7, 4.0) } else { (0.4, 0.4) };
+            NeedSpan { from: quarter(48 * index), length: QUARTER * 48, mean, peak, has: 4.0 }
         };
         case.cpu = (0..12).map(half_day).chain(last_day).collect();
         case.assess().cpu.verdict

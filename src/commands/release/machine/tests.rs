@@ -75,16 +75,10 @@ impl World {
             self.act(action);
             self.is_committed &= self.is_managed;
             let is_stored = self.disk.is_some() || self.cluster.is_some();
-            assert!(
-                is_stored || !self.is_committed,
-                "a kill would lose the release"
-            );
+            assert!(is_stored || !self.is_committed, "a kill would lose the release");
             if !self.machine.contains(self.at.vm) {
                 assert!(self.disk.is_none(), "a restart would repeat the release");
-                assert!(
-                    self.attempt.is_none(),
-                    "the guest is free during an attempt"
-                );
+                assert!(self.attempt.is_none(), "the guest is free during an attempt");
                 assert!(self.callers.is_empty(), "a caller gets no answer");
             }
         }
@@ -92,10 +86,7 @@ impl World {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Request => self.send(|sender| Input::Request {
-                sender,
-                force: false,
-            }),
+            Action::Request => self.send(|sender| Input::Request { sender, force: false }),
             Action::Cancel => {
                 // A request that no round has listed yet can be cancelled too.
                 self.is_committed &= self.machine.contains(self.at.vm) || !self.at.is_here;
@@ -154,9 +145,7 @@ impl World {
         }
         if !self.at.is_here {
             if !attempt.is_first {
-                let StoredRelease {
-                    by, since, force, ..
-                } = attempt.request;
+                let StoredRelease { by, since, force, .. } = attempt.request;
                 self.cluster = Some(ReleaseRequest { by, since, force });
                 return AttemptEnd::HandedOver("pve2".parse().unwrap());
             }
@@ -186,10 +175,7 @@ impl World {
             prepared: Vec::new(),
             attention: Vec::new(),
         };
-        AttemptEnd::Released(ReleaseResult {
-            released,
-            settings: None,
-        })
+        AttemptEnd::Released(ReleaseResult { released, settings: None })
     }
 
     fn step(&mut self, input: Input<u64>) {
@@ -273,11 +259,7 @@ fn attempts_have_growing_pauses_and_the_same_failure_is_recorded_once() {
         ("failed after 1 s", 60),
         ("failed after 2 s", 60),
     ] {
-        world.run([
-            Action::Fail(why),
-            Action::Wait(pause - 1),
-            Action::Tick(None),
-        ]);
+        world.run([Action::Fail(why), Action::Wait(pause - 1), Action::Tick(None)]);
         assert!(world.attempt.is_none());
         world.run([Action::Wait(1), Action::Tick(None)]);
         assert!(world.attempt.is_some());
@@ -303,11 +285,7 @@ fn a_cancelled_request_that_could_not_be_removed_does_not_start_again() {
     let request = world.cluster.clone();
     for _ in 0..10 {
         let no_quorum = Obstacle::EtcPve("no quorum".to_owned());
-        world.run([
-            Action::Tick(Some(no_quorum)),
-            Action::Succeed,
-            Action::Wait(10),
-        ]);
+        world.run([Action::Tick(Some(no_quorum)), Action::Succeed, Action::Wait(10)]);
     }
     world.run([Action::Cancel]);
     world.cluster = request;
@@ -330,11 +308,7 @@ fn a_release_that_waits_for_memory_leaves_its_guest_to_the_ticks_until_it_is_for
     world.run([Action::NoCapacity]);
     assert_eq!(world.records.len(), 1);
 
-    world.run([
-        Action::ForceOnOtherNode,
-        Action::Tick(None),
-        Action::NoCapacity,
-    ]);
+    world.run([Action::ForceOnOtherNode, Action::Tick(None), Action::NoCapacity]);
     assert!(!world.is_managed);
     let order = &world.records.last().unwrap().order;
     assert!(matches!(order, Command::Release { force: true, .. }));

@@ -102,12 +102,7 @@ mod tests {
     use super::*;
 
     fn week(shape: Shape, seed: u64) -> Vec<Point> {
-        let load = Load {
-            shape,
-            seed,
-            cores: 4.0,
-            memory_mib: 1000.0,
-        };
+        let load = Load { shape, seed, cores: 4.0, memory_mib: 1000.0 };
         load.points().take(7 * DAY).collect()
     }
 

@@ -14,10 +14,7 @@ impl Cluster {
 
     fn reached(&self, node: usize) -> usize {
         let here = self.nodes[node].partition;
-        self.nodes
-            .iter()
-            .filter(|other| other.up && other.partition == here)
-            .count()
+        self.nodes.iter().filter(|other| other.up && other.partition == here).count()
     }
 
     /// Whether `a` and `b` can reach each other.
@@ -41,10 +38,7 @@ impl Cluster {
             .filter(|other| *other != node && self.are_connected(node, *other));
         if let Some(known) = others.map(|other| self.nodes[other].applied).max() {
             let renames = |message: &&Message| matches!(message.change, Change::Rename { .. });
-            lost = self.order[known.min(self.order.len())..]
-                .iter()
-                .filter(renames)
-                .count();
+            lost = self.order[known.min(self.order.len())..].iter().filter(renames).count();
             self.order.truncate(known);
             self.nodes[node].diverged = self.nodes[node].applied > known;
         }
@@ -62,19 +56,14 @@ impl Cluster {
 
     /// A node that joins the partition with quorum gets the state of that partition at once (dfsm: state transfer).
     fn resync(&mut self) {
-        let quorate: Vec<usize> = (0..self.nodes.len())
-            .filter(|node| self.is_quorate(*node))
-            .collect();
+        let quorate: Vec<usize> =
+            (0..self.nodes.len()).filter(|node| self.is_quorate(*node)).collect();
         for node in &quorate {
             if !self.nodes[*node].diverged {
                 self.apply_up_to(*node, self.order.len());
             }
         }
-        let Some(leader) = quorate
-            .iter()
-            .find(|node| !self.nodes[**node].diverged)
-            .copied()
-        else {
+        let Some(leader) = quorate.iter().find(|node| !self.nodes[**node].diverged).copied() else {
             return;
         };
         for node in quorate {

@@ -101,11 +101,7 @@ impl Cluster {
             locks: BTreeMap::new(),
             started_ms: 0,
         };
-        Self {
-            nodes: names.iter().map(node).collect(),
-            order: Vec::new(),
-            now_ms: 0,
-        }
+        Self { nodes: names.iter().map(node).collect(), order: Vec::new(), now_ms: 0 }
     }
 
     /// Sets the time; an earlier time is ignored.
@@ -123,10 +119,7 @@ impl Cluster {
     /// Lets `node` apply up to `count` further changes. A node without quorum applies none.
     pub fn deliver(&mut self, node: usize, count: usize) {
         if self.is_quorate(node) {
-            self.apply_up_to(
-                node,
-                (self.nodes[node].applied + count).min(self.order.len()),
-            );
+            self.apply_up_to(node, (self.nodes[node].applied + count).min(self.order.len()));
         }
     }
 
@@ -152,9 +145,7 @@ impl Cluster {
         let version = self.nodes[node].applied as u64 + 1;
         let state = &mut self.nodes[node];
         state.applied += 1;
-        let result = state
-            .tree
-            .apply(&message.change, message.sender, message.stamp_s, version);
+        let result = state.tree.apply(&message.change, message.sender, message.stamp_s, version);
         self.watch_locks(node);
         result
     }
@@ -163,14 +154,9 @@ impl Cluster {
     fn watch_locks(&mut self, node: usize) {
         let now = self.now_ms;
         let state = &mut self.nodes[node];
-        let present: Vec<(String, u64)> = state
-            .tree
-            .locks()
-            .map(|(path, entry)| (path.clone(), entry.version))
-            .collect();
-        state
-            .locks
-            .retain(|path, _| present.iter().any(|(p, _)| p == path));
+        let present: Vec<(String, u64)> =
+            state.tree.locks().map(|(path, entry)| (path.clone(), entry.version)).collect();
+        state.locks.retain(|path, _| present.iter().any(|(p, _)| p == path));
         for (path, version) in present {
             let seen = state.locks.entry(path).or_insert((version, now));
             if seen.0 != version {
@@ -191,12 +177,7 @@ impl Cluster {
             self.ask_to_expire(node, path.clone());
             return Err(Errno::Acces);
         }
-        let message = Message {
-            change,
-            sender: node,
-            stamp_s,
-            sent_ms: self.now_ms,
-        };
+        let message = Message { change, sender: node, stamp_s, sent_ms: self.now_ms };
         self.apply_up_to(node, self.order.len());
         self.order.push(message.clone());
         self.apply_next(node, &message)
@@ -204,20 +185,15 @@ impl Cluster {
 
     /// The node with the lowest number in the partition checks its own timer (dcdb.c: dcdb_deliver).
     fn ask_to_expire(&mut self, node: usize, path: String) {
-        let judge = (0..self.nodes.len())
-            .find(|other| self.are_connected(node, *other))
-            .unwrap_or(node);
+        let judge =
+            (0..self.nodes.len()).find(|other| self.are_connected(node, *other)).unwrap_or(node);
         let Some((version, since)) = self.nodes[judge].locks.get(&path).copied() else {
             return;
         };
         if self.now_ms.saturating_sub(since) > LOCK_TIMEOUT_MS {
             let expire = Change::Expire { path, version };
-            let message = Message {
-                change: expire,
-                sender: judge,
-                stamp_s: 0,
-                sent_ms: self.now_ms,
-            };
+            let message =
+                Message { change: expire, sender: judge, stamp_s: 0, sent_ms: self.now_ms };
             self.apply_up_to(judge, self.order.len());
             self.order.push(message.clone());
             let _ = self.apply_next(judge, &message);
@@ -237,17 +213,10 @@ impl Cluster {
     /// The state that all nodes will reach.
     pub fn agreed(&self) -> Tree {
         let sound = self.nodes.iter().filter(|node| !node.diverged);
-        let mut latest = sound
-            .max_by_key(|node| node.applied)
-            .map(|n| (n.applied, n.tree.clone()));
+        let mut latest = sound.max_by_key(|node| node.applied).map(|n| (n.applied, n.tree.clone()));
         if let Some((applied, tree)) = &mut latest {
             for (at, message) in self.order.iter().enumerate().skip(*applied) {
-                let _ = tree.apply(
-                    &message.change,
-                    message.sender,
-                    message.stamp_s,
-                    at as u64 + 1,
-                );
+                let _ = tree.apply(&message.change, message.sender, message.stamp_s, at as u64 + 1);
             }
         }
         latest.map(|(_, tree)| tree).unwrap_or_default()
@@ -288,10 +257,7 @@ fn vmlist(tree: &Tree, counter: usize) -> String {
     if ids.is_empty() {
         return format!("{{\n\"version\": {counter}\n}}\n");
     }
-    format!(
-        "{{\n\"version\": {counter},\n\"ids\": {{\n{}}}\n\n}}\n",
-        ids.join(",\n")
-    )
+    format!("{{\n\"version\": {counter},\n\"ids\": {{\n{}}}\n\n}}\n", ids.join(",\n"))
 }
 
 #[cfg(test)]

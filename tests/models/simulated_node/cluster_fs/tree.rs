@@ -34,12 +34,7 @@ pub struct Entry {
 
 impl Entry {
     fn directory(writer: usize, mtime_s: u64, version: u64) -> Self {
-        Self {
-            data: None,
-            mtime_s,
-            writer,
-            version,
-        }
+        Self { data: None, mtime_s, writer, version }
     }
 }
 
@@ -51,8 +46,7 @@ pub struct Tree {
 
 /// Whether `path` is a directory that works as a lock.
 pub(super) fn is_lock(path: &str) -> bool {
-    path.strip_prefix(LOCKS)
-        .is_some_and(|name| !name.is_empty() && !name.contains('/'))
+    path.strip_prefix(LOCKS).is_some_and(|name| !name.is_empty() && !name.contains('/'))
 }
 
 /// The directories of guests, and their kinds.
@@ -74,9 +68,8 @@ impl Tree {
     /// The directories that every cluster has.
     pub fn new(nodes: &[&str]) -> Self {
         let mut tree = Self::default();
-        let mut dirs: Vec<String> = ["priv", "priv/lock", "nodes", "ha"]
-            .map(str::to_owned)
-            .to_vec();
+        let mut dirs: Vec<String> =
+            ["priv", "priv/lock", "nodes", "ha"].map(str::to_owned).to_vec();
         for node in nodes {
             dirs.push(format!("nodes/{node}"));
             dirs.extend(KINDS.map(|(directory, _)| format!("nodes/{node}/{directory}")));
@@ -98,20 +91,11 @@ impl Tree {
     }
 
     pub fn names(&self, directory: &str) -> Vec<String> {
-        let prefix = if directory.is_empty() {
-            String::new()
-        } else {
-            format!("{directory}/")
-        };
-        let below = self
-            .entries
-            .range(prefix.clone()..)
-            .take_while(|(path, _)| path.starts_with(&prefix));
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
+        let below =
+            self.entries.range(prefix.clone()..).take_while(|(path, _)| path.starts_with(&prefix));
         let names = below.filter_map(|(path, _)| path.strip_prefix(&prefix));
-        names
-            .filter(|name| !name.is_empty() && !name.contains('/'))
-            .map(str::to_owned)
-            .collect()
+        names.filter(|name| !name.is_empty() && !name.contains('/')).map(str::to_owned).collect()
     }
 
     /// The lock directories.
@@ -141,12 +125,7 @@ impl Tree {
         match change {
             Change::Create { path } => {
                 self.may_appear(path, None)?;
-                let entry = Entry {
-                    data: Some(Vec::new()),
-                    mtime_s: stamp_s,
-                    writer,
-                    version,
-                };
+                let entry = Entry { data: Some(Vec::new()), mtime_s: stamp_s, writer, version };
                 self.entries.insert(path.clone(), entry);
                 Ok(())
             }
@@ -179,8 +158,7 @@ impl Tree {
             },
             Change::MakeDir { path } => {
                 self.may_appear(path, None)?;
-                self.entries
-                    .insert(path.clone(), Entry::directory(writer, stamp_s, version));
+                self.entries.insert(path.clone(), Entry::directory(writer, stamp_s, version));
                 Ok(())
             }
             Change::RemoveDir { path } => self.remove_dir(path),
@@ -245,11 +223,7 @@ impl Tree {
     ) -> Result<(), Errno> {
         let entry = self.entries.get(from).cloned().ok_or(Errno::NoEnt)?;
         if entry.data.is_none() && (is_lock(from) || !self.names(from).is_empty()) {
-            return Err(if is_lock(from) {
-                Errno::Acces
-            } else {
-                Errno::NotEmpty
-            });
+            return Err(if is_lock(from) { Errno::Acces } else { Errno::NotEmpty });
         }
         if from == to {
             return Ok(());
@@ -263,15 +237,7 @@ impl Tree {
             (None, _) => self.may_appear(to, vm_of(from).map(|(vm, ..)| vm))?,
         }
         self.entries.remove(from);
-        self.entries.insert(
-            to.to_owned(),
-            Entry {
-                mtime_s: stamp_s,
-                writer,
-                version,
-                ..entry
-            },
-        );
+        self.entries.insert(to.to_owned(), Entry { mtime_s: stamp_s, writer, version, ..entry });
         Ok(())
     }
 

@@ -37,17 +37,10 @@ pub(crate) fn targets(goal: i64, vms: &[Participant]) -> Vec<(u32, i64)> {
         return Vec::new();
     }
     // A scale-up starts with the VMs under pressure, and a shrink with the others.
-    let first: Vec<Participant> = vms
-        .iter()
-        .filter(|vm| vm.under_pressure() == (goal > 0))
-        .copied()
-        .collect();
+    let first: Vec<Participant> =
+        vms.iter().filter(|vm| vm.under_pressure() == (goal > 0)).copied().collect();
     let moved = changes(goal, &first);
-    if moved.is_empty() {
-        changes(goal, vms)
-    } else {
-        moved
-    }
+    if moved.is_empty() { changes(goal, vms) } else { moved }
 }
 
 fn changes(goal: i64, vms: &[Participant]) -> Vec<(u32, i64)> {
@@ -55,9 +48,8 @@ fn changes(goal: i64, vms: &[Participant]) -> Vec<(u32, i64)> {
     let mut rest = goal;
     // Each round distributes the rest that limited VMs could not take. Two rounds for each VM are more than enough.
     for _ in 0..vms.len() * 2 {
-        let open: Vec<usize> = (0..vms.len())
-            .filter(|&i| limit(&vms[i], goal) != sizes[i])
-            .collect();
+        let open: Vec<usize> =
+            (0..vms.len()).filter(|&i| limit(&vms[i], goal) != sizes[i]).collect();
         let shares: i64 = open.iter().map(|&i| vms[i].shares).sum();
         if open.is_empty() || shares == 0 || rest.abs() <= ENOUGH {
             break;
@@ -115,10 +107,7 @@ mod tests {
 
     #[test]
     fn a_balloon_moves_100_mib_at_most_in_a_round() {
-        assert_eq!(
-            targets(1000 * MIB, &[vm(100, 1024, 10)]),
-            vec![(100, 1124 * MIB)]
-        );
+        assert_eq!(targets(1000 * MIB, &[vm(100, 1024, 10)]), vec![(100, 1124 * MIB)]);
     }
 
     #[test]

@@ -85,11 +85,7 @@ impl Memory {
     /// Simulates `dt` seconds with this demand. Returns the fraction of the time in which processes waited.
     fn advance(&mut self, limits: Limits, wants: Wants, (now, dt): (f64, f64)) -> f64 {
         let struck = now < self.struck_until;
-        let wanted = if struck {
-            wants.anonymous * 0.3
-        } else {
-            wants.anonymous
-        };
+        let wanted = if struck { wants.anonymous * 0.3 } else { wants.anonymous };
         let soft = limits.soft.unwrap_or(f64::INFINITY);
         let hard = limits.hard.unwrap_or(f64::INFINITY);
         let (all, had) = (wanted + wants.shared + KERNEL_MIB, self.kept());
@@ -203,16 +199,12 @@ impl Container {
             "max\n".to_owned()
         };
         let quota = number("cpulimit").filter(|limit| *limit > 0.0);
-        let quota = quota.map_or("max".to_owned(), |limit| {
-            ((limit * 100_000.0) as u64).to_string()
-        });
+        let quota =
+            quota.map_or("max".to_owned(), |limit| ((limit * 100_000.0) as u64).to_string());
         for (name, text) in [
             ("memory.max", format!("{}\n", memory as u64 * MIB)),
             ("memory.high", soft),
-            (
-                "memory.swap.max",
-                format!("{}\n", number("swap").unwrap_or(0.0) as u64 * MIB),
-            ),
+            ("memory.swap.max", format!("{}\n", number("swap").unwrap_or(0.0) as u64 * MIB)),
             ("cpu.max", format!("{quota} 100000\n")),
             ("cpuset.cpus.effective", cpu_list(config, cpus)),
         ] {
@@ -223,9 +215,7 @@ impl Container {
             demand: Demand::new(&spec.load)?,
             demand_since: now,
             // The name that the installer of Proxmox VE gives the storage.
-            on_zfs: config
-                .get("rootfs")
-                .is_some_and(|volume| volume.starts_with("local-zfs:")),
+            on_zfs: config.get("rootfs").is_some_and(|volume| volume.starts_with("local-zfs:")),
             cpus,
             quota: ContainerCpuLimit::default(),
             limits: Limits::default(),
@@ -255,29 +245,19 @@ impl Container {
         let read = |name: &str| read_limit(&group(layout, self.id).join(name));
         let mebibytes = |name: &str| match read(name)?.trim() {
             "max" => Some(None),
-            bytes => bytes
-                .parse::<f64>()
-                .ok()
-                .map(|bytes| Some(bytes / MIB as f64)),
+            bytes => bytes.parse::<f64>().ok().map(|bytes| Some(bytes / MIB as f64)),
         };
         self.limits = Limits {
             hard: mebibytes("memory.max").unwrap_or(self.limits.hard),
             soft: mebibytes("memory.high").unwrap_or(self.limits.soft),
-            swap: mebibytes("memory.swap.max")
-                .flatten()
-                .unwrap_or(f64::INFINITY)
-                .min(host_swap),
+            swap: mebibytes("memory.swap.max").flatten().unwrap_or(f64::INFINITY).min(host_swap),
         };
         if let Some(cut) = mebibytes(CUT) {
             fs::remove_file(group(layout, self.id).join(CUT)).ok();
             self.cut = cut;
         }
         if let Some((limit, period)) = read("cpu.max").and_then(|text| parse_cpu_max(&text)) {
-            self.quota = ContainerCpuLimit {
-                limit,
-                period,
-                ..self.quota
-            };
+            self.quota = ContainerCpuLimit { limit, period, ..self.quota };
         }
         if let Some(cpus) = read("cpuset.cpus.effective").and_then(|list| count(&list)) {
             self.cpus = cpus;
@@ -316,22 +296,14 @@ impl Container {
             reread: charged(self.demand.reread_mib(age)),
         };
         let hard = self.cut.take().or(self.limits.hard);
-        self.stalled = self.memory.advance(
-            Limits {
-                hard,
-                ..self.limits
-            },
-            wants,
-            (now, dt),
-        );
+        self.stalled = self.memory.advance(Limits { hard, ..self.limits }, wants, (now, dt));
         if wants.files > self.memory.cache {
             let read = self.demand.reads_mib_per_s * (1.0 - self.memory.cache / wants.files) * dt;
             self.disk_reads.0 += read;
             self.disk_reads.1 += read * self.demand.reads_per_mib;
         }
         (self.memory_pressure).advance(self.stalled, self.stalled / 2.0, dt);
-        self.cpu_stat
-            .advance(cpu_demand, used, self.quota.period, dt);
+        self.cpu_stat.advance(cpu_demand, used, self.quota.period, dt);
         let missing = (cpu_demand.runnable - used).max(0.0) / cpu_demand.runnable.max(1e-9);
         self.cpu_pressure.advance(missing, missing, dt);
         (self.cpu_wanted, self.cpu_used) = (self.demand.cpu(age), used);
@@ -346,11 +318,8 @@ impl Container {
     pub(crate) fn write(&self, layout: &Layout) -> Result<()> {
         let memory = &self.memory;
         let bytes = |mib: f64| (mib * MIB as f64) as u64 / 4096 * 4096;
-        let (anon, shmem, cache) = (
-            bytes(memory.anonymous),
-            bytes(memory.shared),
-            bytes(memory.cache),
-        );
+        let (anon, shmem, cache) =
+            (bytes(memory.anonymous), bytes(memory.shared), bytes(memory.cache));
         let kernel = bytes(KERNEL_MIB);
         let active = (cache.saturating_sub(bytes(memory.old_files))) / 2;
         let group = group(layout, self.id);
@@ -362,14 +331,8 @@ impl Container {
             )
         };
         for (name, text) in [
-            (
-                "memory.current",
-                format!("{}\n", anon + shmem + cache + kernel),
-            ),
-            (
-                "memory.swap.current",
-                format!("{}\n", bytes(memory.swapped)),
-            ),
+            ("memory.current", format!("{}\n", anon + shmem + cache + kernel)),
+            ("memory.swap.current", format!("{}\n", bytes(memory.swapped))),
             (
                 "memory.stat",
                 format!(
@@ -430,18 +393,12 @@ fn group(layout: &Layout, id: u32) -> PathBuf {
 
 /// The `memory.high` in bytes for a `memory` in MiB (Config.pm: calculate_memory_constraints).
 pub(crate) fn soft_limit(memory: u64) -> u64 {
-    if memory >= 16 * 1024 {
-        (memory - 128) * MIB
-    } else {
-        memory * 1024 * 1016
-    }
+    if memory >= 16 * 1024 { (memory - 128) * MIB } else { memory * 1024 * 1016 }
 }
 
 /// The list of CPUs for `cores`; without `cores`, all CPUs of the node.
 fn cpu_list(config: &Config, host_cpus: u32) -> String {
-    let cores = config
-        .get("cores")
-        .and_then(|text| text.parse::<u32>().ok());
+    let cores = config.get("cores").and_then(|text| text.parse::<u32>().ok());
     let cpus = cores.unwrap_or(host_cpus).min(host_cpus);
     match cpus {
         1 => "0\n".to_owned(),

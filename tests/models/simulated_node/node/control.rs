@@ -62,18 +62,9 @@ impl Node {
                 let found = vcpus.iter_mut().find(|it| it.index == vcpu);
                 found.context("no such vCPU")?.online = false;
             }
-            Command::Incoming {
-                vm,
-                mib_per_s,
-                balloon_mib,
-                last_vcpu,
-            } => {
+            Command::Incoming { vm, mib_per_s, balloon_mib, last_vcpu } => {
                 ensure!(mib_per_s > 0.0, "the speed must be positive");
-                let beginning = Beginning::Incoming {
-                    mib_per_s,
-                    balloon_mib,
-                    last_vcpu,
-                };
+                let beginning = Beginning::Incoming { mib_per_s, balloon_mib, last_vcpu };
                 self.begin_migration(vm, beginning)?;
                 self.write_rrd()?;
             }
@@ -113,8 +104,7 @@ impl Node {
     }
 
     fn running(&mut self, id: u32) -> Result<&mut super::vm::Vm> {
-        self.vm_mut(id)
-            .with_context(|| format!("VM {id} not running"))
+        self.vm_mut(id).with_context(|| format!("VM {id} not running"))
     }
 }
 
@@ -124,10 +114,7 @@ fn waiting(dir: &Path) -> Result<Vec<PathBuf>> {
         .with_context(|| format!("{}", dir.display()))?
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "json")
-        })
+        .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
         .collect();
     files.sort();
     Ok(files)

@@ -16,11 +16,7 @@ pub(crate) struct CpuDemand {
 pub(crate) fn share_out(capacity: f64, cpu_demands: &[CpuDemand]) -> Vec<f64> {
     let wants: Vec<f64> = cpu_demands
         .iter()
-        .map(|cpu_demand| {
-            cpu_demand
-                .runnable
-                .min(cpu_demand.limit.unwrap_or(f64::INFINITY))
-        })
+        .map(|cpu_demand| cpu_demand.runnable.min(cpu_demand.limit.unwrap_or(f64::INFINITY)))
         .collect();
     let mut got = vec![0.0; cpu_demands.len()];
     let mut left = capacity.max(0.0);
@@ -50,9 +46,7 @@ pub(crate) fn share_out(capacity: f64, cpu_demands: &[CpuDemand]) -> Vec<f64> {
 pub(crate) fn parse_cpu_max(text: &str) -> Option<(Option<f64>, f64)> {
     let mut words = text.split_whitespace();
     let quota = words.next()?;
-    let period: f64 = words
-        .next()
-        .map_or(Some(100_000.0), |word| word.parse().ok())?;
+    let period: f64 = words.next().map_or(Some(100_000.0), |word| word.parse().ok())?;
     if quota == "max" {
         return Some((None, period));
     }
@@ -122,11 +116,9 @@ impl Stall {
     /// Updates the averages as the kernel does: exponential, in percent.
     fn advance(&mut self, fraction: f64, dt: f64) {
         let fraction = fraction.clamp(0.0, 1.0);
-        for (average, window) in [
-            (&mut self.avg10, 10.0),
-            (&mut self.avg60, 60.0),
-            (&mut self.avg300, 300.0),
-        ] {
+        for (average, window) in
+            [(&mut self.avg10, 10.0), (&mut self.avg60, 60.0), (&mut self.avg300, 300.0)]
+        {
             let keep = f64::exp(-dt / window);
             *average = *average * keep + fraction * 100.0 * (1.0 - keep);
         }
@@ -165,11 +157,7 @@ mod tests {
     use super::*;
 
     fn cpu_demand(runnable: f64, limit: Option<f64>, weight: f64) -> CpuDemand {
-        CpuDemand {
-            runnable,
-            limit,
-            weight,
-        }
+        CpuDemand { runnable, limit, weight }
     }
 
     #[test]
@@ -184,9 +172,6 @@ mod tests {
 
     #[test]
     fn a_cpu_limit_is_obeyed_on_an_idle_node() {
-        assert_eq!(
-            share_out(16.0, &[cpu_demand(4.0, Some(1.5), 100.0)]),
-            vec![1.5]
-        );
+        assert_eq!(share_out(16.0, &[cpu_demand(4.0, Some(1.5), 100.0)]), vec![1.5]);
     }
 }

@@ -29,11 +29,7 @@ pub(crate) struct ContainerCpuLimit {
 impl Default for ContainerCpuLimit {
     /// A scope without settings.
     fn default() -> Self {
-        Self {
-            limit: None,
-            period: 100_000.0,
-            weight: 100.0,
-        }
+        Self { limit: None, period: 100_000.0, weight: 100.0 }
     }
 }
 
@@ -55,21 +51,14 @@ pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]
     let pidfile = layout.runtime(vm.id, "pid");
     let mut words: Vec<&str> = super::start::extra_arguments(config).collect();
     words.extend(options);
-    layout.replace_at(
-        &process.join("cmdline"),
-        &command_line(vm, &pidfile, &words),
-    )?;
+    layout.replace_at(&process.join("cmdline"), &command_line(vm, &pidfile, &words))?;
     layout.replace_at(&process.join("comm"), "kvm\n")?;
     layout.replace_at(&process.join("oom_score_adj"), "0\n")?;
-    layout.replace_at(
-        &process.join("cgroup"),
-        &format!("0::/qemu.slice/{}.scope\n", vm.id),
-    )?;
+    layout.replace_at(&process.join("cgroup"), &format!("0::/qemu.slice/{}.scope\n", vm.id))?;
     let number = |key: &str| config.get(key).and_then(|text| text.parse::<f64>().ok());
     let quota = number("cpulimit").filter(|limit| *limit > 0.0);
-    let quota = quota.map_or("max".to_owned(), |limit| {
-        format!("{}", (limit * 100.0).floor() * 1000.0)
-    });
+    let quota =
+        quota.map_or("max".to_owned(), |limit| format!("{}", (limit * 100.0).floor() * 1000.0));
     let weight = number("cpuunits").unwrap_or(100.0).clamp(1.0, 10_000.0);
     for (name, text) in [
         ("cpu.max", format!("{quota} 100000\n")),
@@ -92,11 +81,9 @@ pub(crate) fn vanish(layout: &Layout, vm: &Vm) {
     for file in ["pid", "qmp"] {
         fs::remove_file(layout.runtime(vm.id, file)).ok();
     }
-    for dir in [
-        layout.path(&format!("proc/{}", vm.pid)),
-        layout.scope(vm.id),
-        kvm_counters(layout, vm),
-    ] {
+    for dir in
+        [layout.path(&format!("proc/{}", vm.pid)), layout.scope(vm.id), kvm_counters(layout, vm)]
+    {
         remove_ended(&dir).ok();
         layout.forget(&dir);
     }
@@ -107,11 +94,7 @@ pub(crate) fn quota(layout: &Layout, vm: u32) -> Option<ContainerCpuLimit> {
     let scope = layout.scope(vm);
     let (limit, period) = parse_cpu_max(&read_limit(&scope.join("cpu.max"))?)?;
     let weight = read_limit(&scope.join("cpu.weight"))?;
-    Some(ContainerCpuLimit {
-        limit,
-        period,
-        weight: weight.trim().parse().ok()?,
-    })
+    Some(ContainerCpuLimit { limit, period, weight: weight.trim().parse().ok()? })
 }
 
 /// Updates the files that change continuously.
@@ -154,12 +137,8 @@ fn refresh_process(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
     let tasks = process.join("task");
     let started = ((vm.started - node_started) * HZ) as u64;
     let vcpu_time: f64 = vm.machine.vcpus.iter().map(|vcpu| vcpu.used_s).sum();
-    let whole = Thread {
-        id: vm.pid,
-        name: "kvm",
-        used_s: vcpu_time + vm.emulator_s,
-        waited_s: 0.0,
-    };
+    let whole =
+        Thread { id: vm.pid, name: "kvm", used_s: vcpu_time + vm.emulator_s, waited_s: 0.0 };
     let count = threads(vm).count();
     let stat = |thread: &Thread<'_>| stat_line(thread, (count, started), vm);
     layout.update_at(process.join("stat"), stat(&whole))?;
@@ -168,19 +147,12 @@ fn refresh_process(layout: &Layout, vm: &Vm, node_started: f64) -> Result<()> {
         let is_new = !vm.written.threads.contains(&thread.id);
         write_task(layout, &tasks, (thread, is_new), stat(thread))
     };
-    let main = Thread {
-        used_s: vm.emulator_s,
-        ..whole
-    };
+    let main = Thread { used_s: vm.emulator_s, ..whole };
     write(&main)?;
     for vcpu in &vm.machine.vcpus {
         let name = format!("CPU {}/KVM", vcpu.index);
-        let thread = Thread {
-            id: vcpu.tid,
-            name: &name,
-            used_s: vcpu.used_s,
-            waited_s: vcpu.waited_s,
-        };
+        let thread =
+            Thread { id: vcpu.tid, name: &name, used_s: vcpu.used_s, waited_s: vcpu.waited_s };
         write(&thread)?;
     }
     let has_ended = |id: &&u32| threads(vm).all(|alive| alive != **id);
@@ -214,14 +186,8 @@ fn write_task(
     }
     let nanoseconds = |seconds: f64| (seconds * 1e9) as u64;
     // A thread that the guest never uses has still run for a moment, when QEMU created it.
-    let (ran, waited) = (
-        nanoseconds(thread.used_s) + 100_000,
-        nanoseconds(thread.waited_s),
-    );
-    layout.update_at(
-        dir.join("schedstat"),
-        format!("{ran} {waited} {}\n", ran / 4_000_000),
-    )?;
+    let (ran, waited) = (nanoseconds(thread.used_s) + 100_000, nanoseconds(thread.waited_s));
+    layout.update_at(dir.join("schedstat"), format!("{ran} {waited} {}\n", ran / 4_000_000))?;
     layout.update_at(dir.join("stat"), stat)
 }
 

@@ -105,10 +105,7 @@ pub(crate) struct Memory {
 impl Guest {
     /// A guest that has run for a while: its memory is filled, and its balloon has reached its target.
     pub(crate) fn settled(spec: GuestSpec, machine: &mut Machine, demand: &Demand) -> Self {
-        let mut guest = Self {
-            spec,
-            ..Self::default()
-        };
+        let mut guest = Self { spec, ..Self::default() };
         guest.anonymous = demand.memory_mib(0.0);
         guest.shared = demand.shmem_mib(0.0);
         guest.find_dimms(machine);
@@ -131,11 +128,7 @@ impl Guest {
         if !self.is_awake() {
             self.boot(machine, dt);
             // udev applies its rules to the devices that were plugged during the boot before any service starts.
-            return if self.is_awake() {
-                self.react(machine, now)
-            } else {
-                Vec::new()
-            };
+            return if self.is_awake() { self.react(machine, now) } else { Vec::new() };
         }
         let reactions = self.react(machine, now);
         let has_run_out =
@@ -323,12 +316,8 @@ impl Guest {
 
     /// MemTotal in MiB: the online memory without the balloon, minus the memory that the kernel reserved at boot.
     fn total(&self, machine: &Machine) -> f64 {
-        let dimms: u64 = machine
-            .dimms
-            .iter()
-            .filter(|dimm| dimm.online)
-            .map(|dimm| dimm.size)
-            .sum();
+        let dimms: u64 =
+            machine.dimms.iter().filter(|dimm| dimm.online).map(|dimm| dimm.size).sum();
         let inflated = machine
             .balloon
             .as_ref()
@@ -483,20 +472,14 @@ mod tests {
     use crate::node::scenario::Load;
 
     pub(super) fn machine(lines: &[(&str, &str)]) -> Machine {
-        let config: Config = lines
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-            .collect();
+        let config: Config =
+            lines.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         Machine::start(&config, 20_000, 16).unwrap()
     }
 
     pub(super) fn demand(memory_mib: f64) -> Demand {
-        Demand::new(&Load {
-            memory_mib: memory_mib.into(),
-            files_mib: 0.0,
-            ..Load::default()
-        })
-        .unwrap()
+        Demand::new(&Load { memory_mib: memory_mib.into(), files_mib: 0.0, ..Load::default() })
+            .unwrap()
     }
 
     #[test]
@@ -506,9 +489,8 @@ mod tests {
         let memory = guest.memory(&machine);
         // recordings/qmp-balloon-and-guest-stats.json, in MiB. The programs of the recorded guest used 10 MiB more.
         let recorded = [2_025_594_880.0, 1_951_756_288.0, 1_875_140_608.0].map(|b| b / 1_048_576.0);
-        for (ours, theirs) in [memory.total, memory.free, memory.available]
-            .into_iter()
-            .zip(recorded)
+        for (ours, theirs) in
+            [memory.total, memory.free, memory.available].into_iter().zip(recorded)
         {
             assert!((ours - theirs).abs() < 16.0, "{ours} {theirs}");
         }
@@ -546,10 +528,7 @@ mod tests {
     #[test]
     fn a_guest_without_a_driver_keeps_its_memory_and_reports_nothing() {
         let mut machine = machine(&[("memory", "4096"), ("balloon", "512")]);
-        let spec = GuestSpec {
-            balloon_driver: false,
-            ..GuestSpec::default()
-        };
+        let spec = GuestSpec { balloon_driver: false, ..GuestSpec::default() };
         let mut guest = Guest::settled(spec, &mut machine, &demand(100.0));
         guest.report(&mut machine, 10.0, 1_800_000_000);
         assert_eq!(machine.actual(), 4096 * MIB);

@@ -95,11 +95,7 @@ fn answer(vm: &mut Vm, request: &Value) -> Option<Value> {
         }
         // One block stands for all memory of virtio-mem.
         "guest-get-memory-blocks" => {
-            let devices = vm
-                .machine
-                .virtio_mem
-                .iter()
-                .filter(|device| device.plugged > 0);
+            let devices = vm.machine.virtio_mem.iter().filter(|device| device.plugged > 0);
             devices.map(|device| json!({"phys-index": device.addr >> 27, "online": device.offline == 0})).collect()
         }
         "guest-set-memory-blocks" => {
@@ -111,11 +107,7 @@ fn answer(vm: &mut Vm, request: &Value) -> Option<Value> {
             1000.into()
         }
         "guest-file-read" => {
-            let is_told = vm
-                .machine
-                .virtio_mem
-                .as_ref()
-                .is_some_and(|it| it.is_told_to_online);
+            let is_told = vm.machine.virtio_mem.as_ref().is_some_and(|it| it.is_told_to_online);
             let text = match vm.open_file.as_deref()? {
                 AUTO_ONLINE if is_told || vm.guest.spec.onlines_virtio_mem => "online\n",
                 AUTO_ONLINE => "offline\n",
@@ -129,9 +121,7 @@ fn answer(vm: &mut Vm, request: &Value) -> Option<Value> {
             json!({"count": text.len(), "buf-b64": STANDARD.encode(text), "eof": true})
         }
         "guest-file-write" => {
-            let text = STANDARD
-                .decode(request["arguments"]["buf-b64"].as_str()?)
-                .ok()?;
+            let text = STANDARD.decode(request["arguments"]["buf-b64"].as_str()?).ok()?;
             let device = vm.machine.virtio_mem.as_mut()?;
             match (vm.open_file.as_deref()?, &text[..]) {
                 (AUTO_ONLINE, b"online") => device.is_told_to_online = true,

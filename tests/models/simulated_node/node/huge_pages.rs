@@ -22,10 +22,7 @@ pub(crate) struct Holes {
 impl Holes {
     /// Follows a guest that its balloon leaves `given` bytes, and that occupies `resident`.
     pub(crate) fn follow(&mut self, given: u64, resident: f64) {
-        let (had, occupied) = self
-            .last
-            .replace((given, resident))
-            .unwrap_or((given, resident));
+        let (had, occupied) = self.last.replace((given, resident)).unwrap_or((given, resident));
         if given < had {
             self.discarded += (occupied - resident).max(0.0) * STAYS;
         }
@@ -53,15 +50,9 @@ mod tests {
         let mut holes = Holes::default();
         holes.follow(4096, 4000.0);
         holes.follow(4096, 3000.0);
-        assert_eq!(
-            holes.discarded, 0.0,
-            "free page reporting frees whole pages"
-        );
+        assert_eq!(holes.discarded, 0.0, "free page reporting frees whole pages");
         holes.follow(2048, 2000.0);
-        assert_eq!(
-            (holes.refill(200.0), holes.discarded.round()),
-            (200.0, 500.0)
-        );
+        assert_eq!((holes.refill(200.0), holes.discarded.round()), (200.0, 500.0));
         holes.follow(4096, 2300.0);
         assert_eq!((holes.refilled, holes.discarded.round()), (0.0, 400.0));
     }

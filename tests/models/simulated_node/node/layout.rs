@@ -50,10 +50,7 @@ impl Layout {
     /// From now on, replaces all files except `files`, which are relative to the root directory.
     pub(crate) fn leave_alone(&self, files: &[PathBuf]) {
         let files = files.iter().map(|file| self.root.join(file)).collect();
-        *self
-            .left_alone
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = files;
+        *self.left_alone.lock().unwrap_or_else(PoisonError::into_inner) = files;
         self.updated().clear();
     }
 
@@ -104,10 +101,7 @@ impl Layout {
         let script = format!("#!/bin/sh\nexec /bin/cat >>\"${{0%/*}}/../../{STATE_DIR}/mail\"\n");
         self.replace_at(&forwarder, &script)?;
         std::fs::set_permissions(forwarder, PermissionsExt::from_mode(0o755))?;
-        self.replace(
-            "sys/fs/cgroup/cgroup.controllers",
-            "cpuset cpu io memory hugetlb pids\n",
-        )
+        self.replace("sys/fs/cgroup/cgroup.controllers", "cpuset cpu io memory hugetlb pids\n")
     }
 
     /// Creates the directories and links that pmxcfs always has.
@@ -117,10 +111,7 @@ impl Layout {
         make_dir(&self.container_configs())?;
         for (link, target) in [
             ("etc/pve/local", format!("nodes/{}", self.node)),
-            (
-                "etc/pve/qemu-server",
-                format!("nodes/{}/qemu-server", self.node),
-            ),
+            ("etc/pve/qemu-server", format!("nodes/{}/qemu-server", self.node)),
             ("etc/pve/lxc", format!("nodes/{}/lxc", self.node)),
         ] {
             relink(&self.root.join(link), Path::new(&target))?;
@@ -135,10 +126,7 @@ impl Layout {
 
     /// The directory of this node's VM configurations.
     pub(crate) fn configs(&self) -> PathBuf {
-        self.root
-            .join("etc/pve/nodes")
-            .join(&self.node)
-            .join("qemu-server")
+        self.root.join("etc/pve/nodes").join(&self.node).join("qemu-server")
     }
 
     /// The directory of this node's container configurations.
@@ -153,8 +141,7 @@ impl Layout {
 
     /// The control group of a VM.
     pub(crate) fn scope(&self, vm: u32) -> PathBuf {
-        self.root
-            .join(format!("sys/fs/cgroup/qemu.slice/{vm}.scope"))
+        self.root.join(format!("sys/fs/cgroup/qemu.slice/{vm}.scope"))
     }
 
     /// A file in `/run/qemu-server`.
@@ -177,20 +164,14 @@ impl Layout {
         let mut updated = self.updated();
         match updated.get_mut(path.as_os_str()) {
             Some(last) if last.text == text => return Ok(()),
-            Some(Updated {
-                text: last,
-                file: Some(file),
-            }) if last.len() <= text.len() => {
+            Some(Updated { text: last, file: Some(file) }) if last.len() <= text.len() => {
                 file.write_all_at(text.as_bytes(), 0)?;
                 *last = text;
                 return Ok(());
             }
             _ => self.replace_at(&path, &text)?,
         }
-        let is_of_thread = path
-            .ancestors()
-            .nth(2)
-            .is_some_and(|it| it.ends_with("task"));
+        let is_of_thread = path.ancestors().nth(2).is_some_and(|it| it.ends_with("task"));
         let is_counter = is_of_thread || is_kept_open(&path);
         let stays_open = is_counter && updated.len() < MOST_OPEN && !self.is_left_alone(&path);
         let file = stays_open.then(|| File::options().write(true).open(&path).ok());

@@ -78,10 +78,7 @@ enum Series {
     Constant(f64),
     Ramp(Ramp),
     Square(Square),
-    Trace {
-        points: Vec<(f64, f64)>,
-        spec: TraceSpec,
-    },
+    Trace { points: Vec<(f64, f64)>, spec: TraceSpec },
 }
 
 impl Series {
@@ -90,10 +87,9 @@ impl Series {
             Curve::Constant(value) => Self::Constant(value),
             Curve::Ramp(ramp) => Self::Ramp(ramp),
             Curve::Square(square) => Self::Square(square),
-            Curve::Trace(spec) => Self::Trace {
-                points: read_trace(&spec.trace, spec.column)?,
-                spec,
-            },
+            Curve::Trace(spec) => {
+                Self::Trace { points: read_trace(&spec.trace, spec.column)?, spec }
+            }
         })
     }
 
@@ -174,24 +170,15 @@ mod tests {
 
     #[test]
     fn a_ramp_waits_climbs_and_stays() {
-        let ramp = series(Curve::Ramp(Ramp {
-            from: 1.0,
-            to: 5.0,
-            over_s: 4.0,
-            after_s: 2.0,
-        }));
+        let ramp = series(Curve::Ramp(Ramp { from: 1.0, to: 5.0, over_s: 4.0, after_s: 2.0 }));
         let values = [0.0, 2.0, 3.0, 6.0, 60.0].map(|age| ramp.at(age));
         assert_eq!(values, [1.0, 1.0, 2.0, 5.0, 5.0]);
     }
 
     #[test]
     fn a_square_wave_is_high_first() {
-        let square = series(Curve::Square(Square {
-            low: 1.0,
-            high: 8.0,
-            period_s: 10.0,
-            duty: 0.2,
-        }));
+        let square =
+            series(Curve::Square(Square { low: 1.0, high: 8.0, period_s: 10.0, duty: 0.2 }));
         let values = [0.0, 1.9, 2.1, 9.9, 10.1].map(|age| square.at(age));
         assert_eq!(values, [8.0, 8.0, 1.0, 1.0, 8.0]);
     }
@@ -226,10 +213,7 @@ mod tests {
             "time_s,cpu_cores\n60,1\n0,1\n",
         ] {
             std::fs::write(&file, text).unwrap();
-            assert!(
-                read_trace(&file, TraceColumn::CpuCores).is_err(),
-                "{text:?}"
-            );
+            assert!(read_trace(&file, TraceColumn::CpuCores).is_err(), "{text:?}");
         }
     }
 }

@@ -274,9 +274,7 @@ impl Machine {
     /// The memory that virtio-mem has plugged, and the part of it that is online, in bytes. [`Self::ram`] has neither.
     pub(crate) fn plugged(&self) -> (u64, u64) {
         let device = self.virtio_mem.as_ref();
-        device.map_or((0, 0), |device| {
-            (device.plugged, device.plugged - device.offline)
-        })
+        device.map_or((0, 0), |device| (device.plugged, device.plugged - device.offline))
     }
 
     /// The memory outside of the balloon, in bytes.
@@ -337,16 +335,7 @@ impl Machine {
         let at = self.dimms.partition_point(|dimm| dimm.addr < addr);
         self.dimms.insert(
             at,
-            Dimm {
-                id,
-                memdev,
-                size,
-                slot,
-                addr,
-                node,
-                hotplugged: true,
-                online: false,
-            },
+            Dimm { id, memdev, size, slot, addr, node, hotplugged: true, online: false },
         );
         Ok(())
     }

@@ -47,10 +47,7 @@ pub(crate) struct Memory {
 impl Memory {
     /// The memory of a node without guests.
     pub(crate) fn new(spec: &NodeSpec) -> Self {
-        Self {
-            arc: spec.arc.map_or(0.0, |arc| arc.size_mib as f64),
-            ..Self::default()
-        }
+        Self { arc: spec.arc.map_or(0.0, |arc| arc.size_mib as f64), ..Self::default() }
     }
 
     /// Simulates `dt` seconds, after which the guests have `usage`. Returns the fraction of the time in which tasks waited.
@@ -110,10 +107,7 @@ impl Memory {
 
     /// The page cache of the node and its containers.
     pub(crate) fn cached(&self, spec: &NodeSpec) -> f64 {
-        own_files(spec)
-            + self
-                .balance(spec)
-                .clamp(-droppable(spec), self.usage.cache_of_containers)
+        own_files(spec) + self.balance(spec).clamp(-droppable(spec), self.usage.cache_of_containers)
     }
 
     /// The memory that the guests have touched, and for which the node has no place.
@@ -149,18 +143,12 @@ mod tests {
 
     /// 16 GiB, of which 14 are for guests.
     fn node() -> NodeSpec {
-        NodeSpec {
-            memory_mib: 16_384,
-            ..NodeSpec::default()
-        }
+        NodeSpec { memory_mib: 16_384, ..NodeSpec::default() }
     }
 
     /// Simulates `seconds` in which the VMs have touched `mib`. Returns the last stall.
     fn run(memory: &mut Memory, spec: &NodeSpec, mib: f64, seconds: usize) -> f64 {
-        let usage = Usage {
-            swappable: mib,
-            ..Usage::default()
-        };
+        let usage = Usage { swappable: mib, ..Usage::default() };
         (0..seconds * 10).fold(0.0, |_, _| memory.advance(spec, usage, 0.1))
     }
 
@@ -168,11 +156,9 @@ mod tests {
     fn available_memory_reaches_zero_before_anything_overflows() {
         let spec = node();
         let mut memory = Memory::new(&spec);
-        for (mib, expected) in [
-            (14_000.0, [336, 643, 0]),
-            (14_500.0, [0, 143, 0]),
-            (15_000.0, [0, 0, 356]),
-        ] {
+        for (mib, expected) in
+            [(14_000.0, [336, 643, 0]), (14_500.0, [0, 143, 0]), (15_000.0, [0, 0, 356])]
+        {
             let stall = run(&mut memory, &spec, mib, 1);
             let found = [Memory::free, Memory::available, Memory::overflow];
             assert_eq!(found.map(|it| it(&memory, &spec) as u64), expected);
@@ -182,10 +168,7 @@ mod tests {
 
     #[test]
     fn swap_takes_the_overflow_until_it_is_full_and_keeps_cold_pages_afterwards() {
-        let spec = NodeSpec {
-            swap_mib: 2048,
-            ..node()
-        };
+        let spec = NodeSpec { swap_mib: 2048, ..node() };
         let mut memory = Memory::new(&spec);
         assert!(run(&mut memory, &spec, 16_000.0, 10) >= 0.5);
         assert!(memory.overflow(&spec) < 1e-6 && memory.available(&spec) < 1e-6);
@@ -199,13 +182,7 @@ mod tests {
 
     #[test]
     fn the_arc_shrinks_to_its_minimum_at_a_limited_speed_and_grows_again() {
-        let spec = NodeSpec {
-            arc: Some(Arc {
-                size_mib: 8192,
-                min_mib: 1024,
-            }),
-            ..node()
-        };
+        let spec = NodeSpec { arc: Some(Arc { size_mib: 8192, min_mib: 1024 }), ..node() };
         let mut memory = Memory::new(&spec);
         run(&mut memory, &spec, 13_000.0, 1);
         assert!(memory.overflow(&spec) > 5000.0, "too late for a leap");

@@ -84,9 +84,7 @@ pub fn run(root: &Path, scenario: Option<&Path>, with_parent: bool) -> Result<()
     if !scenario.node.shares_etc_pve {
         layout.create_etc_pve()?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended =
         tokio::task::LocalSet::new().block_on(&runtime, live(layout, scenario, with_parent));
     // A pending read of standard input cannot be cancelled.

@@ -47,15 +47,7 @@ impl Registry {
                 }
             };
             changed |= before.is_none_or(|entry| entry.version != version);
-            self.known.insert(
-                vm,
-                Entry {
-                    node,
-                    kind,
-                    stamp,
-                    version,
-                },
-            );
+            self.known.insert(vm, Entry { node, kind, stamp, version });
         }
         changed |= old.keys().any(|vm| !self.known.contains_key(vm));
         // The first check always counts as a change, also on a node without VMs.
@@ -79,11 +71,7 @@ impl Registry {
         if ids.is_empty() {
             return format!("{{\n\"version\": {}\n\n}}\n", self.version);
         }
-        format!(
-            "{{\n\"version\": {},\n\"ids\": {{\n{}}}\n\n}}\n",
-            self.version,
-            ids.join(",\n")
-        )
+        format!("{{\n\"version\": {},\n\"ids\": {{\n{}}}\n\n}}\n", self.version, ids.join(",\n"))
     }
 
     /// The text of `.version`, with the counters of the files that the simulator has.
@@ -133,10 +121,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn file_name(path: &Path) -> String {
-    path.file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned()
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 /// The text of `.members`. On a standalone node it is short; in a cluster it has the quorum and all `nodes`, each with
@@ -174,11 +159,7 @@ pub(crate) fn members(spec: &NodeSpec, nodes: &BTreeMap<String, bool>, quorate: 
 /// The permissions apply to a process without the capability to override them, and tests run the agent and the commands
 /// in this way. The real pmxcfs also refuses root.
 pub fn set_writable(dir: &Path, writable: bool) -> Result<()> {
-    let (for_dirs, for_files) = if writable {
-        (0o755, 0o640)
-    } else {
-        (0o555, 0o440)
-    };
+    let (for_dirs, for_files) = if writable { (0o755, 0o640) } else { (0o555, 0o440) };
     for path in entries(dir) {
         // Temporary files can be renamed or removed at any time.
         let Ok(meta) = path.symlink_metadata() else {

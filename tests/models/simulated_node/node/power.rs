@@ -21,8 +21,7 @@ const POWER_LOST: i32 = 71;
 pub(crate) fn on(layout: &Layout) -> Result<File> {
     let path = layout.state(FILE);
     let file = File::create(&path).with_context(|| format!("{}", path.display()))?;
-    file.lock()
-        .with_context(|| format!("locking {}", path.display()))?;
+    file.lock().with_context(|| format!("locking {}", path.display()))?;
     Ok(file)
 }
 

@@ -50,11 +50,8 @@ pub(super) fn serve(root: &Path) -> Result<()> {
     }
     // The recorded token has its own privileges. A token without its own privileges has those of its user
     // (`RPCEnvironment.pm`).
-    let of_carol = |one: &&Recorded| {
-        one.headers
-            .iter()
-            .any(|(_, value)| value.contains("PVE:carol@pve:"))
-    };
+    let of_carol =
+        |one: &&Recorded| one.headers.iter().any(|(_, value)| value.contains("PVE:carol@pve:"));
     let token = "PVEAPIToken=carol@pve!full=22222222-2222-3333-4444-555555555555";
     let by_token = |one: &Recorded| Recorded {
         headers: vec![("authorization".to_owned(), token.to_owned())],
@@ -77,10 +74,7 @@ pub(super) fn serve(root: &Path) -> Result<()> {
             });
             tokio::task::spawn_local(async move {
                 // The agent may have closed the connection.
-                http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service)
-                    .await
-                    .ok();
+                http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok();
             });
         }
     });
@@ -113,10 +107,7 @@ async fn answer(
             None => reply(401, String::new()),
         };
     }
-    let cookie = request
-        .headers()
-        .get("cookie")
-        .and_then(|value| value.to_str().ok());
+    let cookie = request.headers().get("cookie").and_then(|value| value.to_str().ok());
     if let Some(secret) = mood.trim().strip_prefix("requires ")
         && !cookie.is_some_and(|cookie| cookie.contains(secret))
     {
@@ -124,11 +115,8 @@ async fn answer(
     }
     let hidden = mood.trim().strip_prefix("hides ");
     let target = request.uri().to_string();
-    let is_same = |one: &&Recorded| {
-        one.headers
-            .iter()
-            .all(|(name, value)| has(&request, name, value))
-    };
+    let is_same =
+        |one: &&Recorded| one.headers.iter().all(|(name, value)| has(&request, name, value));
     let mut of_caller = recorded.iter().filter(is_same).peekable();
     // An unknown caller is refused like one without credentials.
     let refused = of_caller.peek().is_none();
@@ -199,24 +187,16 @@ fn renewed(recorded: &[Recorded], form: &str) -> Option<String> {
         let mut headers = one.headers.iter();
         one.status == 200
             && headers.any(|(_, value)| {
-                let begin = value
-                    .trim_start_matches("PVEAuthCookie=")
-                    .trim_end_matches('…');
+                let begin = value.trim_start_matches("PVEAuthCookie=").trim_end_matches('…');
                 ticket.starts_with(begin) && ticket.split(':').nth(1) == Some(&**user)
             })
     };
-    recorded
-        .iter()
-        .any(is_known)
-        .then(|| format!("{ticket}renewed"))
+    recorded.iter().any(is_known).then(|| format!("{ticket}renewed"))
 }
 
 /// Whether `request` has the header with the recorded part of its value.
 fn has(request: &Request<Incoming>, name: &str, value: &str) -> bool {
-    let given = request
-        .headers()
-        .get(name)
-        .and_then(|given| given.to_str().ok());
+    let given = request.headers().get(name).and_then(|given| given.to_str().ok());
     given.is_some_and(|given| {
         // pvedaemon also accepts an encoded value (`pve-http-server`, `Formatter.pm`: `extract_auth_value`).
         let decoded = percent_decode_str(given).decode_utf8_lossy();
@@ -232,10 +212,7 @@ fn has(request: &Request<Incoming>, name: &str, value: &str) -> bool {
 fn parse(text: &str) -> Option<Recorded> {
     let (asked, answered) = text.split_once("\n---\n")?;
     let mut lines = asked.lines();
-    let target = lines
-        .next()?
-        .strip_prefix("GET http://127.0.0.1:85")?
-        .to_owned();
+    let target = lines.next()?.strip_prefix("GET http://127.0.0.1:85")?.to_owned();
     let headers: Vec<(String, String)> = lines
         .filter_map(|line| line.split_once(": "))
         .map(|(name, value)| (name.to_lowercase(), value.to_owned()))

@@ -56,10 +56,7 @@ async fn converse(
     late: &mut Option<Value>,
 ) -> std::io::Result<()> {
     let (read, mut write) = stream.into_split();
-    let mut requests = Requests {
-        read,
-        received: Vec::new(),
-    };
+    let mut requests = Requests { read, received: Vec::new() };
     until_it_answers(node, id).await;
     let version = node.with_vm(id, |vm, _| monitor::version(vm.guest.spec.statistics));
     let greeting = json!({"QMP": {"version": version, "capabilities": ["oob"]}});
@@ -189,10 +186,7 @@ fn done(value: Value, tag: Option<&Value>) -> Value {
 }
 
 fn failed(failure: Failure, tag: Option<&Value>) -> Value {
-    tagged(
-        json!({"error": {"class": failure.class, "desc": failure.desc}}),
-        tag,
-    )
+    tagged(json!({"error": {"class": failure.class, "desc": failure.desc}}), tag)
 }
 
 fn tagged(mut reply: Value, tag: Option<&Value>) -> Value {

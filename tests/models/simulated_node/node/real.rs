@@ -84,9 +84,7 @@ impl RealVm {
 
     /// Switches on the statistics and sets the target of the balloon, as Proxmox VE does at every start.
     fn prepare_balloon(&mut self, layout: &Layout, config: &Config) -> Result<()> {
-        let target = config
-            .get("balloon")
-            .and_then(|text| text.parse::<u64>().ok());
+        let target = config.get("balloon").and_then(|text| text.parse::<u64>().ok());
         let mut monitor = self.connect(layout)?;
         if target != Some(0) {
             let interval = json!({"path": "machine/peripheral/balloon0", "property": "guest-stats-polling-interval", "value": POLLING_S});
@@ -132,13 +130,10 @@ impl RealVm {
         let process = layout.path(&format!("proc/{pid}"));
         fs::create_dir_all(&scope)?;
         fs::create_dir_all(process.join("task"))?;
-        let limit = config
-            .get("cpulimit")
-            .and_then(|text| text.parse::<f64>().ok());
+        let limit = config.get("cpulimit").and_then(|text| text.parse::<f64>().ok());
         let quota = limit.filter(|limit| *limit > 0.0);
-        let quota = quota.map_or("max".to_owned(), |limit| {
-            format!("{}", (limit * 100_000.0) as u64)
-        });
+        let quota =
+            quota.map_or("max".to_owned(), |limit| format!("{}", (limit * 100_000.0) as u64));
         for (name, text) in [
             ("cpu.max", format!("{quota} 100000\n")),
             ("cpu.weight", "100\n".to_owned()),
@@ -265,9 +260,7 @@ fn peak_of(status: &str) -> Option<u64> {
 
 fn ask(monitor: &mut BufReader<UnixStream>, command: &str, arguments: Value) -> Result<()> {
     let request = json!({"execute": command, "arguments": arguments});
-    monitor
-        .get_mut()
-        .write_all(format!("{request}\n").as_bytes())?;
+    monitor.get_mut().write_all(format!("{request}\n").as_bytes())?;
     loop {
         let mut line = String::new();
         if monitor.read_line(&mut line)? == 0 {
@@ -291,21 +284,14 @@ fn arguments(
     machine: &Machine,
     spec: &RealSpec,
 ) -> Vec<String> {
-    let socket = |name: &str| {
-        format!(
-            "path={},server=on,wait=off",
-            layout.runtime(id, name).display()
-        )
-    };
+    let socket =
+        |name: &str| format!("path={},server=on,wait=off", layout.runtime(id, name).display());
     let boot = machine.boot_memory / MIB;
     let (sockets, cores) = machine.topology.configured;
     let plugged = machine.vcpus.iter().filter(|vcpu| vcpu.id.is_some());
     // As with KVM, each vCPU has a thread, but only if vCPUs can be plugged: QEMU 7.2 often crashes in that mode.
-    let threads = if machine.vcpus.len() < machine.max_vcpus() as usize {
-        "multi"
-    } else {
-        "single"
-    };
+    let threads =
+        if machine.vcpus.len() < machine.max_vcpus() as usize { "multi" } else { "single" };
     // On some machines, /dev/kvm opens but boots no guest.
     let kvm = std::env::var_os("VM_AUTOSCALE_KVM");
     let accelerator = kvm.map_or(format!("tcg,thread={threads}"), |_| "kvm".to_owned());
@@ -341,24 +327,15 @@ fn arguments(
         "-serial",
         "chardev:serial0",
         "-serial",
-        &format!(
-            "file:{}",
-            layout.state(&format!("console-{id}.log")).display()
-        ),
+        &format!("file:{}", layout.state(&format!("console-{id}.log")).display()),
         "-kernel",
         &spec.kernel.display().to_string(),
         "-initrd",
         &spec.initrd.display().to_string(),
         "-append",
-        &format!(
-            "console=ttyS1 quiet panic=-1 {options} {}",
-            spec.kernel_options
-        ),
+        &format!("console=ttyS1 quiet panic=-1 {options} {}", spec.kernel_options),
         "-drive",
-        &format!(
-            "file={},if=none,id=disk,format=raw,{access}",
-            spec.disk.display()
-        ),
+        &format!("file={},if=none,id=disk,format=raw,{access}", spec.disk.display()),
         "-device",
         "virtio-blk-pci,drive=disk",
     ]
@@ -367,50 +344,23 @@ fn arguments(
     let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
     // PCI.pm: get_pci_addr_map; pve-q35-4.0.cfg.
     if is_q35 {
-        add(
-            "-device",
-            "i82801b11-bridge,id=pcidmi,bus=pcie.0,addr=0x1e".to_owned(),
-        );
-        add(
-            "-device",
-            "pci-bridge,id=pci.2,chassis_nr=3,bus=pcidmi,addr=0x3".to_owned(),
-        );
+        add("-device", "i82801b11-bridge,id=pcidmi,bus=pcie.0,addr=0x1e".to_owned());
+        add("-device", "pci-bridge,id=pci.2,chassis_nr=3,bus=pcidmi,addr=0x3".to_owned());
     } else {
-        add(
-            "-device",
-            "pci-bridge,id=pci.2,chassis_nr=2,bus=pci.0,addr=0x1f".to_owned(),
-        );
+        add("-device", "pci-bridge,id=pci.2,chassis_nr=2,bus=pci.0,addr=0x1f".to_owned());
     }
     if machine.memory_hotplug {
         add("-m", format!("size={boot},slots=255,maxmem=524288M"));
-        add(
-            "-object",
-            format!("memory-backend-ram,id=ram-node0,size={boot}M"),
-        );
-        add(
-            "-numa",
-            format!(
-                "node,nodeid=0,cpus=0-{},memdev=ram-node0",
-                sockets * cores - 1
-            ),
-        );
+        add("-object", format!("memory-backend-ram,id=ram-node0,size={boot}M"));
+        add("-numa", format!("node,nodeid=0,cpus=0-{},memdev=ram-node0", sockets * cores - 1));
         for dimm in &machine.dimms {
-            add(
-                "-object",
-                format!("memory-backend-ram,id={},size={}", dimm.memdev, dimm.size),
-            );
-            add(
-                "-device",
-                format!("pc-dimm,id={},memdev={},node=0", dimm.id, dimm.memdev),
-            );
+            add("-object", format!("memory-backend-ram,id={},size={}", dimm.memdev, dimm.size));
+            add("-device", format!("pc-dimm,id={},memdev={},node=0", dimm.id, dimm.memdev));
         }
     } else {
         add("-m", boot.to_string());
         // A guest can be larger than this machine, as long as it leaves its memory untouched.
-        add(
-            "-object",
-            format!("memory-backend-ram,id=pc.ram,size={boot}M,reserve=off"),
-        );
+        add("-object", format!("memory-backend-ram,id=pc.ram,size={boot}M,reserve=off"));
         add("-machine", "memory-backend=pc.ram".to_owned());
     }
     for vcpu in plugged {
@@ -418,19 +368,13 @@ fn arguments(
         let id = vcpu.id.as_deref().unwrap_or_default();
         add(
             "-device",
-            format!(
-                "{},id={id},socket-id={socket},core-id={core},thread-id=0",
-                machine.cpu_type
-            ),
+            format!("{},id={id},socket-id={socket},core-id={core},thread-id=0", machine.cpu_type),
         );
     }
     if config.get("agent").is_some_and(|agent| agent == "1") {
         add("-chardev", format!("socket,id=qga0,{}", socket("qga")));
         add("-device", "virtio-serial,id=qga0".to_owned());
-        add(
-            "-device",
-            "virtserialport,chardev=qga0,name=org.qemu.guest_agent.0".to_owned(),
-        );
+        add("-device", "virtserialport,chardev=qga0,name=org.qemu.guest_agent.0".to_owned());
     }
     if config.get("balloon").is_none_or(|size| size != "0") {
         let balloon = "virtio-balloon-pci,id=balloon0,free-page-reporting=on";
@@ -475,10 +419,7 @@ mod tests {
             let machine = Machine::start(&config, 0, 4).unwrap();
             let line = arguments(&layout, 101, &config, &machine, &spec).join(" ");
             assert!(line.contains(&format!(" -cpu {model} ")), "{line}");
-            assert!(
-                line.contains(&format!(" {model}-x86_64-cpu,id=cpu2,")),
-                "{line}"
-            );
+            assert!(line.contains(&format!(" {model}-x86_64-cpu,id=cpu2,")), "{line}");
         }
     }
 }

@@ -69,11 +69,7 @@ impl Node {
         Truth {
             at_ms: self.step_began_ms,
             commands: self.commands,
-            vms: self
-                .vms
-                .iter()
-                .map(|(id, vm)| (*id, vm_truth(vm)))
-                .collect(),
+            vms: self.vms.iter().map(|(id, vm)| (*id, vm_truth(vm))).collect(),
             containers: self
                 .containers
                 .iter()
@@ -128,10 +124,7 @@ fn line_of_source(vm: &Vm, now: u64) -> String {
 
 /// A line of `.rrd` (`pvestatd.pm: $generate_rrd_string`).
 fn rrd_line(id: u32, config: &Config, vm: Option<&Vm>, (at, now): (f64, u64)) -> String {
-    let name = config
-        .get("name")
-        .cloned()
-        .unwrap_or_else(|| format!("VM {id}"));
+    let name = config.get("name").cloned().unwrap_or_else(|| format!("VM {id}"));
     let template = u8::from(config.get("template").is_some_and(|value| value == "1"));
     let number = |key: &str| config.get(key).and_then(|text| text.parse::<u32>().ok());
     let all = number("sockets").unwrap_or(1) * number("cores").unwrap_or(1);
@@ -175,21 +168,14 @@ fn vm_truth(vm: &Vm) -> VmTruth {
         cpu_short_core_s: vm.cpu_short_core_s,
         cpu_short_s: vm.cpu_short_s,
         memory_mib: machine.ram() / MIB,
-        dimms: machine
-            .dimms
-            .iter()
-            .map(|dimm| (dimm.id.clone(), dimm.size / MIB))
-            .collect(),
+        dimms: machine.dimms.iter().map(|dimm| (dimm.id.clone(), dimm.size / MIB)).collect(),
         balloon_mib: machine.actual() / MIB,
         balloon_target_mib: machine.ram().saturating_sub(wanted) / MIB,
         dimms_online_mib: (machine.dimms.iter().filter(|dimm| dimm.online))
             .map(|dimm| dimm.size / MIB)
             .sum(),
         plugged_mib: machine.plugged().0 / MIB,
-        requested_mib: machine
-            .virtio_mem
-            .as_ref()
-            .map_or(0, |device| device.requested / MIB),
+        requested_mib: machine.virtio_mem.as_ref().map_or(0, |device| device.requested / MIB),
         open_requests: machine.requests.len(),
         memory_used_mib: vm.guest.anonymous + vm.guest.shared,
         total_mib: memory.total,

@@ -49,20 +49,17 @@ pub(crate) fn memory_mib(config: &Config) -> u64 {
 pub(crate) fn extra_arguments(config: &Config) -> impl Iterator<Item = &str> {
     let parts = config.get("args").map_or("", String::as_str).split('\'');
     // Every second part is in quotes.
-    parts
-        .enumerate()
-        .flat_map(|(position, part)| match position % 2 {
-            0 => part.split_whitespace().collect(),
-            _ => vec![part],
-        })
+    parts.enumerate().flat_map(|(position, part)| match position % 2 {
+        0 => part.split_whitespace().collect(),
+        _ => vec![part],
+    })
 }
 
 /// Whether `hotplug` contains `feature`. `1` means the default, which contains neither CPU nor memory.
 fn hotplugs(config: &Config, feature: &str) -> bool {
-    config.get("hotplug").is_some_and(|list| {
-        list.split([',', ';', ' '])
-            .any(|entry| entry.trim() == feature)
-    })
+    config
+        .get("hotplug")
+        .is_some_and(|list| list.split([',', ';', ' ']).any(|entry| entry.trim() == feature))
 }
 
 impl Machine {
@@ -71,10 +68,7 @@ impl Machine {
         let sockets = number(config, "sockets").unwrap_or(1).max(1) as u32;
         let cores = number(config, "cores").unwrap_or(1).max(1) as u32;
         let most = sockets.saturating_mul(cores);
-        ensure!(
-            most <= host_cpus,
-            "MAX {host_cpus} vcpus allowed per VM on this node"
-        );
+        ensure!(most <= host_cpus, "MAX {host_cpus} vcpus allowed per VM on this node");
         let vcpus = number(config, "vcpus").map_or(most, |n| n as u32);
         check_cpu_devices(config, vcpus)?;
         let topology = Topology::of(config)?;
@@ -117,9 +111,8 @@ impl Machine {
         }
         machine.virtio_mem = VirtioMem::start(config, machine.boot_memory)?;
         // QEMU: hw/virtio/virtio-balloon.c: virtio_balloon_device_realize.
-        let has_own_balloon = config
-            .get("args")
-            .is_some_and(|args| args.contains("-device virtio-balloon"));
+        let has_own_balloon =
+            config.get("args").is_some_and(|args| args.contains("-device virtio-balloon"));
         ensure!(
             !has_own_balloon || number(config, "balloon") == Some(0),
             "Only one balloon device is supported"
@@ -188,20 +181,13 @@ impl Machine {
 /// Checks the settings that memory hotplug excludes (`Mem.pm: config`).
 fn check_memory_hotplug(config: &Config, numa: bool) -> Result<()> {
     let has = |prefix: &str| {
-        config.keys().any(|key| {
-            key.strip_prefix(prefix)
-                .is_some_and(|rest| rest.parse::<u32>().is_ok())
-        })
+        config
+            .keys()
+            .any(|key| key.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok()))
     };
     ensure!(numa, "NUMA needs to be enabled for memory hotplug");
-    ensure!(
-        !has("numa"),
-        "cannot enable memory hotplugging with custom NUMA topology"
-    );
-    ensure!(
-        !has("virtiofs"),
-        "Memory hotplug does not work in combination with virtio-fs."
-    );
+    ensure!(!has("numa"), "cannot enable memory hotplugging with custom NUMA topology");
+    ensure!(!has("virtiofs"), "Memory hotplug does not work in combination with virtio-fs.");
     Ok(())
 }
 
@@ -259,18 +245,12 @@ mod tests {
                 format!("{hotplug}memory: 2100"),
                 "memory size (2100) must be aligned to 512 for hotplugging",
             ),
-            (
-                format!("{hotplug}memory: 512"),
-                "minimum memory must be 1024MB",
-            ),
+            (format!("{hotplug}memory: 512"), "minimum memory must be 1024MB"),
             (
                 "hotplug: memory\nmemory: 2048".to_owned(),
                 "NUMA needs to be enabled for memory hotplug",
             ),
-            (
-                "cores: 17".to_owned(),
-                "MAX 16 vcpus allowed per VM on this node",
-            ),
+            ("cores: 17".to_owned(), "MAX 16 vcpus allowed per VM on this node"),
         ] {
             assert_eq!(start(&lines).unwrap_err().to_string(), error);
         }
@@ -280,12 +260,8 @@ mod tests {
     #[test]
     fn smp_in_args_replaces_the_topology_and_keeps_the_number_of_vcpus() {
         let vcpus = |options: &str| {
-            let machine = start(&format!(
-                "args: -smp sockets=1,cores=8,maxcpus=8\n{options}"
-            ));
-            machine
-                .map(|machine| (machine.vcpus.len(), machine.max_vcpus()))
-                .ok()
+            let machine = start(&format!("args: -smp sockets=1,cores=8,maxcpus=8\n{options}"));
+            machine.map(|machine| (machine.vcpus.len(), machine.max_vcpus())).ok()
         };
         assert_eq!(vcpus("cores: 2"), Some((2, 8)));
         assert_eq!(vcpus("cores: 2\nsockets: 2"), Some((4, 8)));
@@ -303,10 +279,7 @@ mod tests {
         machine.remove_device("dimm1");
         machine.add_dimm("new".to_owned(), gap.memdev, 0).unwrap();
         let new = &machine.dimms[1];
-        assert_eq!(
-            (new.addr, new.slot, new.hotplugged),
-            (gap.addr, gap.slot, true)
-        );
+        assert_eq!((new.addr, new.slot, new.hotplugged), (gap.addr, gap.slot, true));
     }
 
     #[test]

@@ -107,8 +107,7 @@ impl Node {
             scenario,
         };
         node.write_configs()?;
-        node.layout
-            .replace("proc/cpuinfo", &cpuinfo(&node.scenario.node))?;
+        node.layout.replace("proc/cpuinfo", &cpuinfo(&node.scenario.node))?;
         node.layout.replace("proc/version", VERSION)?;
         let regions = node.layout.path(VHOST_REGIONS_FILE);
         if let Some(folder) = regions.parent().filter(|_| !regions.exists()) {
@@ -119,10 +118,7 @@ impl Node {
             fs::create_dir_all(node.layout.path("proc/spl/kstat/zfs"))?;
         }
         for (id, spec) in node.scenario.vms.clone() {
-            let habits = Habits {
-                load: spec.load,
-                guest: spec.guest,
-            };
+            let habits = Habits { load: spec.load, guest: spec.guest };
             node.habits.insert(id, habits);
             if spec.running {
                 let age_s = spec.uptime_s;
@@ -153,9 +149,7 @@ impl Node {
             spec.config.as_ref().map(|text| (dir, *id, text))
         });
         let others = self.scenario.elsewhere.iter().flat_map(|(node, vms)| {
-            let dir = self
-                .layout
-                .path(&format!("etc/pve/nodes/{node}/qemu-server"));
+            let dir = self.layout.path(&format!("etc/pve/nodes/{node}/qemu-server"));
             vms.iter().map(move |(id, text)| (dir.clone(), *id, text))
         });
         let containers = self.scenario.containers.iter();
@@ -204,11 +198,7 @@ impl Node {
             bail!("VM {id} already running");
         }
         let config = read_config(id, file)?;
-        let spec = self
-            .scenario
-            .vms
-            .get(&id)
-            .and_then(|spec| spec.real.as_ref());
+        let spec = self.scenario.vms.get(&id).and_then(|spec| spec.real.as_ref());
         if let Some(spec) = spec {
             let uptime = self.now() - self.booted_at;
             let at = (self.scenario.node.cpus, uptime, beginning);
@@ -311,9 +301,7 @@ impl Node {
             .vms
             .values()
             .filter(|vm| vm.has_guest_agent && !self.guest_agents.contains_key(&vm.id));
-        missing
-            .map(|vm| (vm.id, self.layout.runtime(vm.id, "qga")))
-            .collect()
+        missing.map(|vm| (vm.id, self.layout.runtime(vm.id, "qga"))).collect()
     }
 
     /// Stores the task that serves a socket.
@@ -352,10 +340,7 @@ impl Node {
         layout.replace("proc/stat", &self.host.stat(spec, boot))?;
         layout.update("proc/meminfo", self.host.meminfo(spec))?;
         let huge_pages = "sys/kernel/mm/transparent_hugepage";
-        layout.update(
-            &format!("{huge_pages}/enabled"),
-            "always [madvise] never\n".to_owned(),
-        )?;
+        layout.update(&format!("{huge_pages}/enabled"), "always [madvise] never\n".to_owned())?;
         layout.update(
             &format!("{huge_pages}/khugepaged/max_ptes_none"),
             format!("{}\n", spec.max_ptes_none),

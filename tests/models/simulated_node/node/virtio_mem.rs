@@ -54,27 +54,18 @@ pub(crate) struct VirtioMem {
 /// The value of `key` in the first argument that starts with `name`.
 fn property<'a>(config: &'a Config, name: &str, key: &str) -> Option<&'a str> {
     let argument = extra_arguments(config).find(|word| word.starts_with(name))?;
-    argument
-        .split(',')
-        .find_map(|part| part.strip_prefix(key)?.strip_prefix('='))
+    argument.split(',').find_map(|part| part.strip_prefix(key)?.strip_prefix('='))
 }
 
 fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit = [("M", MIB), ("G", GIB)]
-        .into_iter()
-        .find(|(name, _)| *name == unit)?
-        .1;
+    let unit = [("M", MIB), ("G", GIB)].into_iter().find(|(name, _)| *name == unit)?.1;
     Some(number.parse::<u64>().ok()? * unit)
 }
 
 /// The memory block of a Linux whose boot memory ends at `end` (arch/x86/mm/init_64.c: probe_memory_block_size).
 fn memory_block(end: u64) -> u64 {
-    if end < 64 * GIB {
-        128 * MIB
-    } else {
-        (1 << end.trailing_zeros()).clamp(128 * MIB, 2 * GIB)
-    }
+    if end < 64 * GIB { 128 * MIB } else { (1 << end.trailing_zeros()).clamp(128 * MIB, 2 * GIB) }
 }
 
 impl VirtioMem {
@@ -92,31 +83,19 @@ impl VirtioMem {
             maxmem >= memory,
             "invalid value of maxmem: maximum memory size must be at least the initial memory size"
         );
-        ensure!(
-            maxmem - memory >= size,
-            "not enough space for memory devices"
-        );
+        ensure!(maxmem - memory >= size, "not enough space for memory devices");
 
         // hw/i386/pc.c: pc_get_device_memory_range. The range for PCI devices follows.
         let is_q35 = config.get("machine").is_some_and(|it| it.contains("q35"));
-        let (split_at, low) = if is_q35 {
-            (2816 * MIB, 2 * GIB)
-        } else {
-            (3584 * MIB, 3 * GIB)
-        };
+        let (split_at, low) = if is_q35 { (2816 * MIB, 2 * GIB) } else { (3584 * MIB, 3 * GIB) };
         let high = if memory < split_at { 0 } else { memory - low };
         let start = (4 * GIB + high).next_multiple_of(GIB);
         let end = start + maxmem - memory;
         let cpu = config.get("cpu").map_or("", String::as_str);
-        let bits = cpu
-            .split(',')
-            .find_map(|part| part.strip_prefix("phys-bits=")?.parse().ok());
+        let bits = cpu.split(',').find_map(|part| part.strip_prefix("phys-bits=")?.parse().ok());
         // With KVM, the model `host` has the node's address bits, whatever `phys-bits` says.
         let bits = bits.filter(|_| cpu_type(config) != "host-x86_64-cpu");
-        ensure!(
-            end + 32 * GIB <= 1 << bits.unwrap_or(40_u32),
-            "phys-bits too low"
-        );
+        ensure!(end + 32 * GIB <= 1 << bits.unwrap_or(40_u32), "phys-bits too low");
         let addr = of_device("memaddr")
             .and_then(|text| u64::from_str_radix(text.strip_prefix("0x")?, 16).ok());
         let addr = addr.unwrap_or(start);
@@ -163,9 +142,7 @@ impl VirtioMem {
         if self.is_busy || (has_run_out && self.requested > self.plugged) {
             self.rests_s = RETRIES_AFTER_S;
         } else if self.requested > self.plugged {
-            let reachable = self
-                .requested
-                .min(self.usable - self.usable % self.memory_block);
+            let reachable = self.requested.min(self.usable - self.usable % self.memory_block);
             let mut more = reachable.saturating_sub(self.plugged).min(step(PLUGS));
             if !spec.onlines_virtio_mem && !self.is_told_to_online {
                 more = more.min(MOST_OFFLINE - self.offline);
@@ -175,15 +152,9 @@ impl VirtioMem {
         } else {
             let online = self.plugged - self.offline;
             self.has_remainder |= online > USED_FROM && !self.is_movable;
-            let stays = if self.has_remainder {
-                REMAINDER.max(spec.slab_mib * MIB).min(online)
-            } else {
-                0
-            };
-            let less = self
-                .plugged
-                .saturating_sub(self.requested.max(stays))
-                .min(step(UNPLUGS));
+            let stays =
+                if self.has_remainder { REMAINDER.max(spec.slab_mib * MIB).min(online) } else { 0 };
+            let less = self.plugged.saturating_sub(self.requested.max(stays)).min(step(UNPLUGS));
             self.plugged -= less;
             self.offline = self.offline.saturating_sub(less);
         }
@@ -199,10 +170,7 @@ mod tests {
         let args = "-m maxmem=512G -object memory-backend-ram,id=mem,size=8G -device virtio-mem-pci,id=vmas,memdev=mem";
         let config = Config::from_iter([("args".into(), args.into())]);
         let mut device = VirtioMem::start(&config, 4 * GIB).unwrap().unwrap();
-        let spec = GuestSpec {
-            onlines_virtio_mem: true,
-            ..GuestSpec::default()
-        };
+        let spec = GuestSpec { onlines_virtio_mem: true, ..GuestSpec::default() };
         device.request(2 * GIB);
         device.advance(&spec, 0.2, true);
         device.advance(&spec, 10.0, false);
@@ -229,10 +197,7 @@ mod tests {
     #[test]
     fn a_large_guest_plugs_only_whole_blocks_of_the_usable_region() {
         let args = "-m maxmem=512G -object memory-backend-ram,id=mem,size=8G -device virtio-mem-pci,id=vmas,memdev=mem";
-        let spec = GuestSpec {
-            onlines_virtio_mem: true,
-            ..GuestSpec::default()
-        };
+        let spec = GuestSpec { onlines_virtio_mem: true, ..GuestSpec::default() };
         for (gib, machine, requests, plugged) in [
             (60, "pc", &[32][..], 32),
             (64, "pc", &[512], 0),
@@ -249,11 +214,7 @@ mod tests {
                 device.request(mib * MIB);
             }
             device.advance(&spec, 10.0, false);
-            assert_eq!(
-                device.plugged / MIB,
-                plugged,
-                "{gib} {machine} {requests:?}"
-            );
+            assert_eq!(device.plugged / MIB, plugged, "{gib} {machine} {requests:?}");
         }
     }
 }

@@ -40,11 +40,7 @@ pub(crate) enum Beginning {
     Received,
     /// The guest still runs on another node, with `balloon_mib` or else the size in its configuration. virtio-mem has
     /// the part above its `memory`.
-    Incoming {
-        mib_per_s: f64,
-        balloon_mib: Option<u64>,
-        last_vcpu: u32,
-    },
+    Incoming { mib_per_s: f64, balloon_mib: Option<u64>, last_vcpu: u32 },
 }
 
 impl Beginning {
@@ -142,12 +138,7 @@ impl Vm {
         let demand = Demand::new(&habits.load)?;
         // The names of all versions of Windows begin with a w, and no other name does.
         let is_windows = config.get("ostype").is_some_and(|os| os.starts_with('w'));
-        if let Beginning::Incoming {
-            mib_per_s,
-            balloon_mib,
-            last_vcpu,
-        } = beginning
-        {
+        if let Beginning::Incoming { mib_per_s, balloon_mib, last_vcpu } = beginning {
             if let Some(mib) = balloon_mib {
                 machine.set_balloon(mib.saturating_mul(MIB));
                 let growth = mib.saturating_mul(MIB).saturating_sub(machine.ram());
@@ -157,14 +148,8 @@ impl Vm {
                 }
             }
             let age_s = -PID_FILE_AFTER_S;
-            (machine.incoming, machine.running) = (
-                Some(Incoming {
-                    last_vcpu,
-                    mib_per_s,
-                    age_s,
-                }),
-                false,
-            );
+            (machine.incoming, machine.running) =
+                (Some(Incoming { last_vcpu, mib_per_s, age_s }), false);
         }
         if let Beginning::Prelaunch = beginning {
             (machine.prelaunch, machine.running) = (true, false);
@@ -184,10 +169,7 @@ impl Vm {
             id,
             pid,
             started: now - beginning.age_s(),
-            name: config
-                .get("name")
-                .cloned()
-                .unwrap_or_else(|| format!("VM {id}")),
+            name: config.get("name").cloned().unwrap_or_else(|| format!("VM {id}")),
             machine,
             guest,
             demand,
@@ -196,9 +178,7 @@ impl Vm {
             events: Vec::new(),
             has_guest_agent: habits.guest.guest_agent
                 && config.get("agent").is_some_and(|agent| {
-                    agent
-                        .split(',')
-                        .any(|part| matches!(part, "1" | "enabled=1"))
+                    agent.split(',').any(|part| matches!(part, "1" | "enabled=1"))
                 }),
             quitting: false,
             open_file: None,
@@ -224,10 +204,7 @@ impl Vm {
     /// The CPU demand of the guest without any limits, in cores.
     fn wanted_cpu(&self, now: f64) -> f64 {
         let cpu = self.demand.cpu(now - self.demand_since);
-        let cpu = self
-            .demand
-            .threads
-            .map_or(cpu, |threads| cpu.min(f64::from(threads)));
+        let cpu = self.demand.threads.map_or(cpu, |threads| cpu.min(f64::from(threads)));
         // A paused or hung guest has no demand, and a killed service has less.
         let executes = self.machine.running && self.guest.phase != Phase::Hung;
         match (executes, self.guest.is_struck(now)) {
@@ -240,11 +217,7 @@ impl Vm {
     /// The demand for CPU time of the node.
     pub(crate) fn cpu_demand(&self, now: f64) -> CpuDemand {
         let vcpus = f64::from(self.machine.online_vcpus());
-        let own = if self.machine.running {
-            self.demand.emulator_cpu
-        } else {
-            0.0
-        };
+        let own = if self.machine.running { self.demand.emulator_cpu } else { 0.0 };
         CpuDemand {
             runnable: self.wanted_cpu(now).min(vcpus) + own,
             limit: self.quota.limit,
@@ -261,15 +234,11 @@ impl Vm {
         }
         let had = self.guest.anonymous + self.guest.shared;
         let balloon = self.machine.actual();
-        for reaction in self
-            .guest
-            .advance(&mut self.machine, &self.demand, (now, dt, age))
-        {
+        for reaction in self.guest.advance(&mut self.machine, &self.demand, (now, dt, age)) {
             self.events.push(event(&reaction));
         }
         self.cpu_wanted = self.wanted_cpu(now);
-        self.cpu_stat
-            .advance(cpu_demand, used, self.quota.period, dt);
+        self.cpu_stat.advance(cpu_demand, used, self.quota.period, dt);
         let own = used.min(self.demand.emulator_cpu);
         self.emulator_s += own * dt;
         self.cpu_used = used - own;
@@ -382,11 +351,7 @@ impl Vm {
 
     /// The memory in huge pages, in bytes.
     pub(crate) fn in_huge_pages(&self) -> u64 {
-        if self.machine.hugepages {
-            self.machine.ram()
-        } else {
-            0
-        }
+        if self.machine.hugepages { self.machine.ram() } else { 0 }
     }
 
     /// The memory of the node that the VM occupies, in bytes.

@@ -88,10 +88,9 @@ impl Method {
             ("get", ["nodes"]) => Some(Self::Nodes),
             ("get", ["nodes", node, "status"]) => in_node(node, NodeMethod::Status),
             ("get", ["nodes", node, "qemu"]) => in_node(node, NodeMethod::Vms),
-            (_, ["nodes", node, "qemu", vmid, rest @ ..]) => in_node(
-                node,
-                NodeMethod::Vm((*vmid).to_owned(), VmMethod::find(command, rest)?),
-            ),
+            (_, ["nodes", node, "qemu", vmid, rest @ ..]) => {
+                in_node(node, NodeMethod::Vm((*vmid).to_owned(), VmMethod::find(command, rest)?))
+            }
             ("get", ["nodes", node, "lxc", vmid, "rrddata"]) => {
                 in_node(node, NodeMethod::Vm((*vmid).to_owned(), VmMethod::RrdData))
             }
@@ -122,17 +121,13 @@ impl Method {
             }
             Self::ClusterResources => {
                 let only = parsed.take("type");
-                if let Some(kind) = only
-                    .as_deref()
-                    .filter(|kind| !["vm", "storage", "node", "sdn"].contains(kind))
+                if let Some(kind) =
+                    only.as_deref().filter(|kind| !["vm", "storage", "node", "sdn"].contains(kind))
                 {
                     let message = format!(
                         "value '{kind}' does not have a value in the enumeration 'vm, storage, node, sdn'"
                     );
-                    return Err(Failure::parameters(
-                        vec![("type".to_owned(), message)],
-                        EARLY,
-                    ));
+                    return Err(Failure::parameters(vec![("type".to_owned(), message)], EARLY));
                 }
                 Ok(resources::resources(session, only.as_deref()))
             }
@@ -142,10 +137,7 @@ impl Method {
             Self::Node(_, NodeMethod::Vms) => {
                 let vms = status::of_vms(session, None, parsed.take_flag("full"))?;
                 let order = session.perl_order(vms.keys().copied());
-                Ok(order
-                    .into_iter()
-                    .map(|vmid| Value::Object(vms[&vmid].clone()))
-                    .collect())
+                Ok(order.into_iter().map(|vmid| Value::Object(vms[&vmid].clone())).collect())
             }
             Self::Node(_, NodeMethod::Vm(vmid, method)) => method.call(session, vmid, parsed),
         }
@@ -161,10 +153,9 @@ impl VmMethod {
             ("get", ["rrddata"]) => Some(Self::RrdData),
             ("set", ["config"]) => Some(Self::Update),
             ("create", ["config"]) => Some(Self::UpdateInTask),
-            ("create", ["status", word]) => POWER
-                .iter()
-                .find(|(name, _)| name == word)
-                .map(|(name, _)| Self::Power(name)),
+            ("create", ["status", word]) => {
+                POWER.iter().find(|(name, _)| name == word).map(|(name, _)| Self::Power(name))
+            }
             _ => None,
         }
     }
@@ -194,10 +185,8 @@ impl VmMethod {
                 } else {
                     config.with_pending()
                 };
-                let mut data: Map<String, Value> = keys
-                    .iter()
-                    .map(|(key, value)| (key.clone(), typed(key, value)))
-                    .collect();
+                let mut data: Map<String, Value> =
+                    keys.iter().map(|(key, value)| (key.clone(), typed(key, value))).collect();
                 data.insert("digest".to_owned(), json!(digest));
                 Ok(Value::Object(data))
             }
@@ -224,13 +213,9 @@ impl VmMethod {
             Self::Power(word) => {
                 let skiplock = parsed.take_flag("skiplock");
                 power::check(session, word, vmid)?;
-                let task = POWER
-                    .iter()
-                    .find(|(name, _)| *name == word)
-                    .map_or("qm", |(_, task)| task);
-                in_task(session, task, vmid, || {
-                    power::change(session, word, vmid, skiplock)
-                })
+                let task =
+                    POWER.iter().find(|(name, _)| *name == word).map_or("qm", |(_, task)| task);
+                in_task(session, task, vmid, || power::change(session, word, vmid, skiplock))
             }
         }
     }
@@ -251,15 +236,10 @@ fn in_task(
 }
 
 /// The ID of a task: `UPID:node:pid:pstart:starttime:type:id:user:`
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a stamp in a task's name, as PVE makes it"
-)]
+#[expect(clippy::disallowed_methods, reason = "a stamp in a task's name, as PVE makes it")]
 fn task_id(node: &str, kind: &str, vmid: u32) -> String {
     let epoch = std::time::SystemTime::UNIX_EPOCH;
-    let now = std::time::SystemTime::now()
-        .duration_since(epoch)
-        .map_or(0, |age| age.as_secs());
+    let now = std::time::SystemTime::now().duration_since(epoch).map_or(0, |age| age.as_secs());
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let started = stat
         .rsplit_once(") ")
@@ -273,13 +253,9 @@ fn task_id(node: &str, kind: &str, vmid: u32) -> String {
 
 fn vm_status(session: &Session, vmid: u32) -> Done<Value> {
     let (config, _) = store::load(session, vmid)?;
-    let mut vm = status::of_vms(session, Some(vmid), true)?
-        .remove(&vmid)
-        .unwrap_or_default();
+    let mut vm = status::of_vms(session, Some(vmid), true)?.remove(&vmid).unwrap_or_default();
     vm.insert("ha".to_owned(), resources::ha_of(session, vmid));
-    let agent = config
-        .get("agent")
-        .and_then(|agent| agent.split(',').next());
+    let agent = config.get("agent").and_then(|agent| agent.split(',').next());
     if agent.is_some_and(|first| {
         schema::boolean(first.strip_prefix("enabled=").unwrap_or(first)) == Some(true)
     }) {
@@ -315,10 +291,8 @@ fn pending(session: &Session, config: &VmConfig, digest: &str) -> Value {
         }
         items.push(item);
     }
-    let only_pending = config
-        .pending
-        .iter()
-        .filter(|(key, _)| *key != "delete" && !active.contains_key(*key));
+    let only_pending =
+        config.pending.iter().filter(|(key, _)| *key != "delete" && !active.contains_key(*key));
     items.extend(
         only_pending.map(|(key, value)| json!({ "key": key, "pending": typed(key, value) })),
     );
@@ -339,13 +313,9 @@ pub(crate) fn unreachable(session: &Session, node: &str) -> Failure {
             code: EARLY,
         },
         Some(address) => {
-            session.warn(&format!(
-                "ssh: connect to host {address} port 22: Connection refused\r\n"
-            ));
-            Failure::Died {
-                message: "proxy handler failed: exit code 255".to_owned(),
-                code: DIE,
-            }
+            session
+                .warn(&format!("ssh: connect to host {address} port 22: Connection refused\r\n"));
+            Failure::Died { message: "proxy handler failed: exit code 255".to_owned(), code: DIE }
         }
     }
 }

@@ -17,10 +17,7 @@ const DEFAULT_WEIGHT: u64 = 100;
 pub(crate) fn set_cpu_limit(session: &Session, vmid: u32, cpus: Option<f64>) -> Done<()> {
     let text = match cpus.filter(|cpus| *cpus > 0.0) {
         // Proxmox VE rounds down to whole percents with floating-point numbers: 2.3 CPUs become 229 %.
-        Some(cpus) => format!(
-            "{} {PERIOD_USEC}\n",
-            (cpus * 100.0) as u64 * PERIOD_USEC / 100
-        ),
+        Some(cpus) => format!("{} {PERIOD_USEC}\n", (cpus * 100.0) as u64 * PERIOD_USEC / 100),
         None => format!("max {PERIOD_USEC}\n"),
     };
     set(session, vmid, "cpu.max", &text)
@@ -28,12 +25,7 @@ pub(crate) fn set_cpu_limit(session: &Session, vmid: u32, cpus: Option<f64>) -> 
 
 /// Sets the weight of the VM's CPU time; `None` means the default.
 pub(crate) fn set_cpu_weight(session: &Session, vmid: u32, weight: Option<u64>) -> Done<()> {
-    set(
-        session,
-        vmid,
-        "cpu.weight",
-        &format!("{}\n", weight.unwrap_or(DEFAULT_WEIGHT)),
-    )
+    set(session, vmid, "cpu.weight", &format!("{}\n", weight.unwrap_or(DEFAULT_WEIGHT)))
 }
 
 fn set(session: &Session, vmid: u32, file: &str, text: &str) -> Done<()> {
@@ -44,9 +36,6 @@ fn set(session: &Session, vmid: u32, file: &str, text: &str) -> Done<()> {
         )));
     }
     fs::write(scope.join(file), text).map_err(|error| {
-        Failure::died(format!(
-            "org.freedesktop.DBus.Error.Failed: {}",
-            store::system_text(&error)
-        ))
+        Failure::died(format!("org.freedesktop.DBus.Error.Failed: {}", store::system_text(&error)))
     })
 }

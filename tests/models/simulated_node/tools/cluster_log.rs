@@ -23,8 +23,7 @@ pub(crate) fn add(session: &Session, message: &str) {
     stored.push('\n');
     let path = session.path(FILE);
     let file = OpenOptions::new().create(true).append(true).open(path);
-    file.and_then(|mut file| file.write_all(stored.as_bytes()))
-        .ok();
+    file.and_then(|mut file| file.write_all(stored.as_bytes())).ok();
 }
 
 fn as_ascii(c: char) -> String {

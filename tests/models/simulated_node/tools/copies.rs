@@ -20,10 +20,7 @@ const NOT_IN_SNAPSHOTS: [&str; 5] = ["description", "lock", "snapstate", "snapti
 
 /// Saves the active options under a name.
 pub(crate) fn snapshot(session: &Session, args: &[String]) -> Done<u8> {
-    let specs = [
-        spec("description", Takes::Value),
-        spec("vmstate", Takes::Flag),
-    ];
+    let specs = [spec("description", Takes::Value), spec("vmstate", Takes::Flag)];
     let (vmid, name, mut parsed) = parse(session, &specs, args)?;
     let lock = store::lock(session, vmid)?;
     let mut config = unlocked(session, vmid)?;
@@ -82,10 +79,7 @@ pub(crate) fn clone(session: &Session, args: &[String]) -> Done<u8> {
     active.extend(notes(parsed.take("description")));
     renew_generation(&mut active);
     renew_hardware(&mut active);
-    let config = VmConfig {
-        active,
-        ..VmConfig::default()
-    };
+    let config = VmConfig { active, ..VmConfig::default() };
     store::write(session, new, &config).map(|()| 0)
 }
 
@@ -152,12 +146,7 @@ fn renew_hardware(keys: &mut Keys) {
     *firmware = parts.join(",");
     for (key, card) in keys.iter_mut().filter(|(key, _)| key.starts_with("net")) {
         let digits = random_digits(key).to_uppercase();
-        let new = format!(
-            "BC:24:11:{}:{}:{}",
-            &digits[..2],
-            &digits[2..4],
-            &digits[4..6]
-        );
+        let new = format!("BC:24:11:{}:{}:{}", &digits[..2], &digits[2..4], &digits[4..6]);
         let mut words = card.split([',', '=']);
         let old = words.find(|word| word.matches(':').count() == 5);
         if let Some(old) = old.map(str::to_owned) {
@@ -174,19 +163,11 @@ fn uuid(purpose: &str) -> String {
 
 /// Forty hexadecimal digits that differ for each purpose and in each run.
 fn random_digits(purpose: &str) -> String {
-    store::digest(format!(
-        "{purpose} {} {:?}",
-        std::process::id(),
-        since_1970()
-    ))
+    store::digest(format!("{purpose} {} {:?}", std::process::id(), since_1970()))
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the time of a snapshot, as PVE writes it"
-)]
+#[expect(clippy::disallowed_methods, reason = "the time of a snapshot, as PVE writes it")]
 fn since_1970() -> Duration {
     let now = SystemTime::now();
-    now.duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default()
+    now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }

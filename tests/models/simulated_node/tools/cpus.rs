@@ -37,9 +37,7 @@ pub(crate) fn hotplug(
     let current = config.number("vcpus").unwrap_or(most);
     let plugging = target > current;
     if target >= current && count(&monitor)? != current {
-        return Err(Failure::died(
-            "vcpus in running vm does not match its configuration",
-        ));
+        return Err(Failure::died("vcpus in running vm does not match its configuration"));
     }
     let ids: Vec<u64> = if plugging {
         (current + 1..=target).collect()
@@ -49,9 +47,7 @@ pub(crate) fn hotplug(
     for (done, id) in ids.iter().enumerate() {
         let reached = if plugging {
             monitor.human(&format!("device_add driver={}", device(config, *id)))?;
-            wait_for(session, &monitor, *id, PLUG_RETRIES, || {
-                format!("error hotplugging cpu{id}")
-            })?
+            wait_for(session, &monitor, *id, PLUG_RETRIES, || format!("error hotplugging cpu{id}"))?
         } else {
             monitor.human(&format!("device_del cpu{id}"))?;
             wait_for(session, &monitor, id - 1, UNPLUG_RETRIES, || {
@@ -59,9 +55,7 @@ pub(crate) fn hotplug(
             })?
         };
         session.reach(Point::Unrecorded)?;
-        config
-            .active
-            .insert("vcpus".to_owned(), reached.to_string());
+        config.active.insert("vcpus".to_owned(), reached.to_string());
         store::write(session, vmid, config)?;
         if done + 1 == ids.len().div_ceil(2) {
             session.reach(Point::HalfPlugged)?;
@@ -97,19 +91,14 @@ fn wait_for(
 fn device(config: &VmConfig, id: u64) -> String {
     let (_, cores) = config.topology();
     let (socket, core) = ((id - 1) / cores, (id - 1) % cores);
-    format!(
-        "{}-x86_64-cpu,id=cpu{id},socket-id={socket},core-id={core},thread-id=0",
-        model(config)
-    )
+    format!("{}-x86_64-cpu,id=cpu{id},socket-id={socket},core-id={core},thread-id=0", model(config))
 }
 
 /// The CPU model of the QEMU device. The `x86-64-vN` models of Proxmox VE are `qemu64`, and two models that never
 /// existed are replaced.
 fn model(config: &VmConfig) -> &str {
     let configured = config.get("cpu").map(|cpu| {
-        let model = cpu
-            .split(',')
-            .find(|part| !part.contains('=') || part.starts_with("cputype="));
+        let model = cpu.split(',').find(|part| !part.contains('=') || part.starts_with("cputype="));
         let model = model.unwrap_or("kvm64");
         model.strip_prefix("cputype=").unwrap_or(model)
     });

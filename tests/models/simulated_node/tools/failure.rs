@@ -38,10 +38,7 @@ pub(crate) enum Failure {
 impl Failure {
     /// The failure of a `die`.
     pub(crate) fn died(message: impl Into<String>) -> Self {
-        Self::Died {
-            message: message.into(),
-            code: DIE,
-        }
+        Self::Died { message: message.into(), code: DIE }
     }
 
     /// A parameter exception about one option, during the work.
@@ -51,35 +48,21 @@ impl Failure {
 
     /// A parameter exception about several options.
     pub(crate) fn parameters(errors: Vec<(String, String)>, code: u8) -> Self {
-        Self::BadRequest {
-            headline: "Parameter verification failed.",
-            errors,
-            code,
-        }
+        Self::BadRequest { headline: "Parameter verification failed.", errors, code }
     }
 
     /// An invalid command line.
     pub(crate) fn unparsable(headline: &'static str) -> Self {
-        Self::BadRequest {
-            headline,
-            errors: Vec::new(),
-            code: EARLY,
-        }
+        Self::BadRequest { headline, errors: Vec::new(), code: EARLY }
     }
 
     /// The text in Perl, including the line break.
     pub(crate) fn text(&self) -> String {
         match self {
             Self::Died { message, .. } => format!("{message}\n"),
-            Self::BadRequest {
-                headline, errors, ..
-            } => {
-                let lines = errors
-                    .iter()
-                    .map(|(option, message)| format!("{option}: {message}\n"));
-                std::iter::once(format!("400 {headline}\n"))
-                    .chain(lines)
-                    .collect()
+            Self::BadRequest { headline, errors, .. } => {
+                let lines = errors.iter().map(|(option, message)| format!("{option}: {message}\n"));
+                std::iter::once(format!("400 {headline}\n")).chain(lines).collect()
             }
             Self::Injected(_) => String::new(),
         }

@@ -55,9 +55,7 @@ fn run(
         Ok((None, signal)) => format!("got signal {}", signal.unwrap_or_default()),
         Err(error) => error.to_string(),
     };
-    Err(failed(format!(
-        "command '/{path} {vmid} {phase}' failed: {why}"
-    )))
+    Err(failed(format!("command '/{path} {vmid} {phase}' failed: {why}")))
 }
 
 /// The path of the script in the root directory. Storages other than `local` are mounted under /mnt/pve.

@@ -73,18 +73,13 @@ pub(crate) fn apply_pending(
             Ok(Live::Applied) => change.commit(config, option),
             Ok(Live::StaysPending) => {}
             Err(injected @ Failure::Injected(_)) => return Err(injected),
-            Err(failure) => errors.push((
-                option.to_owned(),
-                format!("hotplug problem - {}", failure.text()),
-            )),
+            Err(failure) => {
+                errors.push((option.to_owned(), format!("hotplug problem - {}", failure.text())))
+            }
         }
         Ok(())
     };
-    for option in config
-        .pending_deletes()
-        .into_keys()
-        .filter(|option| selection.contains(option))
-    {
+    for option in config.pending_deletes().into_keys().filter(|option| selection.contains(option)) {
         each(config, &option, &Change::Delete)?;
     }
     let sets: Vec<(String, String)> = config.pending.clone().into_iter().collect();
@@ -100,12 +95,8 @@ pub(crate) fn apply_pending(
 }
 
 fn apply_fast(session: &Session, vmid: u32, config: &mut VmConfig) -> Done<()> {
-    let fast: Vec<String> = config
-        .pending
-        .keys()
-        .filter(|option| is_fast(option))
-        .cloned()
-        .collect();
+    let fast: Vec<String> =
+        config.pending.keys().filter(|option| is_fast(option)).cloned().collect();
     if fast.is_empty() {
         return Ok(());
     }
@@ -206,11 +197,7 @@ fn set(
             }
             // If pvestatd manages the balloon, the value is only the minimum for pvestatd.
             if config.get("shares") == Some("0") {
-                let mib = value
-                    .parse()
-                    .ok()
-                    .filter(|mib| *mib > 0)
-                    .unwrap_or(config.memory_mib());
+                let mib = value.parse().ok().filter(|mib| *mib > 0).unwrap_or(config.memory_mib());
                 set_balloon(session, vmid, mib)?;
             }
         }
@@ -227,19 +214,14 @@ fn mentions_cpu_or_memory(features: &str) -> bool {
 }
 
 fn set_balloon(session: &Session, vmid: u32, mib: u64) -> Done<()> {
-    Monitor::new(session, vmid)
-        .command("balloon", json!({ "value": mib * MIB }))
-        .map(|_| ())
+    Monitor::new(session, vmid).command("balloon", json!({ "value": mib * MIB })).map(|_| ())
 }
 
 fn only_fstrim_differs(before: Option<&str>, after: &str) -> bool {
     let without = |value: &str| -> BTreeSet<String> {
-        let parts = value
-            .split(',')
-            .map(|part| part.strip_prefix("enabled=").unwrap_or(part).to_owned());
-        parts
-            .filter(|part| !part.starts_with("fstrim_cloned_disks="))
-            .collect()
+        let parts =
+            value.split(',').map(|part| part.strip_prefix("enabled=").unwrap_or(part).to_owned());
+        parts.filter(|part| !part.starts_with("fstrim_cloned_disks=")).collect()
     };
     without(before.unwrap_or("0")) == without(after)
 }

@@ -22,22 +22,17 @@ pub(super) fn register(session: &Session, path: &str, active: &mut Keys) {
     let stored = session.read(format!("etc/pve/{path}")).unwrap_or_default();
     let mut lines = stored.lines().take_while(|line| !line.starts_with('['));
     let meta = lines.find_map(|line| line.strip_prefix("meta: "));
-    let identity = meta
-        .filter(|meta| meta.contains("uid="))
-        .map_or_else(|| new_identity(path), str::to_owned);
+    let identity =
+        meta.filter(|meta| meta.contains("uid=")).map_or_else(|| new_identity(path), str::to_owned);
     let meta = active.entry("meta".to_owned()).or_default();
-    let others = meta
-        .split(',')
-        .filter(|member| !member.is_empty() && !is_identity(member));
+    let others = meta.split(',').filter(|member| !member.is_empty() && !is_identity(member));
     let members = Vec::from_iter(others.chain(identity.split(',').filter(is_identity)));
     *meta = members.join(",");
 }
 
 fn new_identity(path: &str) -> String {
     let now = clock::now().as_millis();
-    let random = sha1_smol::Sha1::from(format!("{path} {now}"))
-        .digest()
-        .bytes();
+    let random = sha1_smol::Sha1::from(format!("{path} {now}")).digest().bytes();
     let uid = String::from_iter(random.map(|byte| char::from(ALPHABET[usize::from(byte % 32)])));
     format!("rtime={now},uid={uid}")
 }

@@ -17,18 +17,13 @@ pub(super) fn exec(session: &Session, args: &[String]) -> Done<u8> {
     let (vmid, command) = match words.as_slice() {
         [vmid, "--", command @ ..] | [vmid, command @ ..] => (*vmid, command),
         [] => {
-            return Err(Failure::parameter(
-                "vmid",
-                "property is missing and it is not optional",
-            ));
+            return Err(Failure::parameter("vmid", "property is missing and it is not optional"));
         }
     };
     let vmid = options::vmid(vmid).map_err(|why| Failure::parameter("vmid", why))?;
     let group = session.path(format!("sys/fs/cgroup/lxc/{vmid}"));
     if !group.is_dir() {
-        return Err(Failure::died(format!(
-            "Error: container '{vmid}' not running!"
-        )));
+        return Err(Failure::died(format!("Error: container '{vmid}' not running!")));
     }
     let of_node = |file: &str| session.read(file).unwrap_or_default();
     session.print(&match command {
@@ -47,10 +42,7 @@ pub(super) fn exec(session: &Session, args: &[String]) -> Done<u8> {
 /// The CPUs of the container, from a list such as `0-3`.
 fn cpus(group: &Path) -> Vec<usize> {
     let list = fs::read_to_string(group.join("cpuset.cpus.effective")).unwrap_or_default();
-    let (first, last) = list
-        .trim()
-        .split_once('-')
-        .unwrap_or((list.trim(), list.trim()));
+    let (first, last) = list.trim().split_once('-').unwrap_or((list.trim(), list.trim()));
     match (first.parse(), last.parse()) {
         (Ok(first), Ok(last)) => (first..=last).collect(),
         _ => Vec::new(),
@@ -60,24 +52,15 @@ fn cpus(group: &Path) -> Vec<usize> {
 /// The node's `/proc/cpuinfo` with the CPUs of the container, numbered from 0.
 fn cpuinfo(of_node: &str, cpus: &[usize]) -> String {
     let all: Vec<&str> = of_node.split_inclusive("\n\n").collect();
-    let own = cpus
-        .iter()
-        .filter_map(|cpu| all.get(*cpu)?.split_once('\n'));
-    own.enumerate()
-        .map(|(number, (_, rest))| format!("processor\t: {number}\n{rest}"))
-        .collect()
+    let own = cpus.iter().filter_map(|cpu| all.get(*cpu)?.split_once('\n'));
+    own.enumerate().map(|(number, (_, rest))| format!("processor\t: {number}\n{rest}")).collect()
 }
 
 /// The lines of `/proc/meminfo` that `free` reads.
 fn meminfo(of_node: &str, group: &Path) -> String {
     let read = |file: &str| fs::read_to_string(group.join(file)).unwrap_or_default();
     // Without a numeric limit (`max`), the size of the node applies.
-    let kib = |file: &str| {
-        read(file)
-            .trim()
-            .parse()
-            .map_or(u64::MAX, |bytes: u64| bytes / 1024)
-    };
+    let kib = |file: &str| read(file).trim().parse().map_or(u64::MAX, |bytes: u64| bytes / 1024);
     let value = |text: &str, key: &str| {
         let mut lines = text.lines().filter_map(|line| line.split_once(' '));
         let (_, rest) = lines.find(|(name, _)| *name == key)?;

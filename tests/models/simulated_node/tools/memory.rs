@@ -50,11 +50,7 @@ struct Dimm {
 fn ladder(config: &VmConfig, target: u64) -> Vec<Dimm> {
     let huge = config.get("hugepages") == Some("1024");
     let (sockets, _) = config.topology();
-    let mut size_mib = if huge {
-        FIRST_HUGE_DIMM_MIB
-    } else {
-        FIRST_DIMM_MIB
-    };
+    let mut size_mib = if huge { FIRST_HUGE_DIMM_MIB } else { FIRST_DIMM_MIB };
     let mut total_mib = static_mib(config);
     let mut dimms = Vec::new();
     for group in 0..SIZES {
@@ -64,12 +60,7 @@ fn ladder(config: &VmConfig, target: u64) -> Vec<Dimm> {
             }
             total_mib += size_mib;
             let name = format!("dimm{}", group * DIMMS_PER_SIZE + index);
-            dimms.push(Dimm {
-                name,
-                size_mib,
-                node: index % sockets,
-                total_mib,
-            });
+            dimms.push(Dimm { name, size_mib, node: index % sockets, total_mib });
         }
         size_mib *= 2;
     }
@@ -78,11 +69,7 @@ fn ladder(config: &VmConfig, target: u64) -> Vec<Dimm> {
 
 fn static_mib(config: &VmConfig) -> u64 {
     let (sockets, _) = config.topology();
-    if config.get("hugepages") == Some("1024") {
-        STATIC_MIB * sockets
-    } else {
-        STATIC_MIB
-    }
+    if config.get("hugepages") == Some("1024") { STATIC_MIB * sockets } else { STATIC_MIB }
 }
 
 /// The largest memory for QEMU: half of the physical address space.
@@ -100,48 +87,27 @@ fn most_mib(session: &Session, config: &VmConfig) -> u64 {
         }
     }
     let host = host.unwrap_or(FALLBACK_ADDRESS_BITS);
-    let common = if matches!(model, Some("host" | "max")) {
-        host
-    } else {
-        host.min(COMMON_ADDRESS_BITS)
-    };
+    let common =
+        if matches!(model, Some("host" | "max")) { host } else { host.min(COMMON_ADDRESS_BITS) };
     let bits = asked.unwrap_or(common) & !1;
-    1_u64
-        .checked_shl(bits.saturating_sub(21))
-        .unwrap_or(MOST_MIB)
-        .min(MOST_MIB)
+    1_u64.checked_shl(bits.saturating_sub(21)).unwrap_or(MOST_MIB).min(MOST_MIB)
 }
 
 /// Whether `maxmem` in `args`, the hole below 4 GiB and the PCI range do not fit into the address bits that `cpu: host` has on this node
 /// (QEMU: hw/i386/pc.c: pc_memory_init).
 fn exceeds_address_bits_of_node(session: &Session, config: &VmConfig) -> bool {
     let maxmem_gib = || -> Option<u64> {
-        config
-            .get("args")?
-            .split_once("maxmem=")?
-            .1
-            .split_once('G')?
-            .0
-            .parse()
-            .ok()
+        config.get("args")?.split_once("maxmem=")?.1.split_once('G')?.0.parse().ok()
     };
     let is_host = config.get("cpu").is_some_and(|cpu| cpu.starts_with("host"));
-    let sizes = maxmem_gib()
-        .filter(|_| is_host)
-        .zip(host_address_bits(session));
+    let sizes = maxmem_gib().filter(|_| is_host).zip(host_address_bits(session));
     sizes.is_some_and(|(gib, bits)| gib + 36 > 1 << bits.saturating_sub(30))
 }
 
 fn host_address_bits(session: &Session) -> Option<u32> {
     let cpuinfo = session.read("proc/cpuinfo")?;
-    let line = cpuinfo
-        .lines()
-        .find_map(|line| line.strip_prefix("address sizes"))?;
-    line.trim_start_matches([' ', '\t', ':'])
-        .split_whitespace()
-        .next()?
-        .parse()
-        .ok()
+    let line = cpuinfo.lines().find_map(|line| line.strip_prefix("address sizes"))?;
+    line.trim_start_matches([' ', '\t', ':']).split_whitespace().next()?.parse().ok()
 }
 
 /// Changes the memory of the running VM towards `target` MiB. The configuration then has the reached size: after a
@@ -159,15 +125,11 @@ pub(crate) fn hotplug(
     let least = static_mib(config);
     if target < least {
         let place = "at /usr/share/perl5/PVE/QemuServer/Memory.pm line 219.";
-        return Err(Failure::died(format!(
-            "memory can't be lower than {least} MB {place}"
-        )));
+        return Err(Failure::died(format!("memory can't be lower than {least} MB {place}")));
     }
     let most = most_mib(session, config);
     if target > most {
-        return Err(Failure::died(format!(
-            "you cannot add more memory than max mem {most} MB!"
-        )));
+        return Err(Failure::died(format!("you cannot add more memory than max mem {most} MB!")));
     }
     if target > current {
         grow(session, vmid, config, target)
@@ -179,10 +141,8 @@ pub(crate) fn hotplug(
 fn grow(session: &Session, vmid: u32, config: &mut VmConfig, target: u64) -> Done<()> {
     let monitor = Monitor::new(session, vmid);
     let current = config.memory_mib();
-    let dimms: Vec<Dimm> = ladder(config, target)
-        .into_iter()
-        .filter(|dimm| dimm.total_mib > current)
-        .collect();
+    let dimms: Vec<Dimm> =
+        ladder(config, target).into_iter().filter(|dimm| dimm.total_mib > current).collect();
     for (done, dimm) in dimms.iter().enumerate() {
         let backend = format!("mem-{}", dimm.name);
         let plugged = monitor.command("object-add", backend_of(config, &backend, dimm.size_mib)).and_then(|_| {
@@ -246,17 +206,11 @@ fn unplug(session: &Session, monitor: &Monitor<'_>, number: u64) -> Done<()> {
         // If the guest refuses, the only sign is that the DIMM stays.
         let _ = monitor.human(&format!("device_del dimm{number}"));
         session.sleep(UNPLUG_PAUSE);
-        if dimms_present(monitor)?
-            .iter()
-            .all(|(present, _)| *present != number)
-        {
+        if dimms_present(monitor)?.iter().all(|(present, _)| *present != number) {
             return Ok(());
         }
         if retry > UNPLUG_RETRIES {
-            return Err(Failure::parameter(
-                format!("dimm{number}"),
-                "error unplug memory module",
-            ));
+            return Err(Failure::parameter(format!("dimm{number}"), "error unplug memory module"));
         }
         retry += 1;
     }
@@ -266,19 +220,10 @@ fn unplug(session: &Session, monitor: &Monitor<'_>, number: u64) -> Done<()> {
 fn dimms_present(monitor: &Monitor<'_>) -> Done<Vec<(u64, u64)>> {
     let devices = monitor.command("query-memory-devices", json!({}))?;
     let dimm = |device: &Value| {
-        let number = device["data"]["id"]
-            .as_str()?
-            .strip_prefix("dimm")?
-            .parse()
-            .ok()?;
+        let number = device["data"]["id"].as_str()?.strip_prefix("dimm")?.parse().ok()?;
         Some((number, device["data"]["size"].as_u64()? / MIB))
     };
-    Ok(devices
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(dimm)
-        .collect())
+    Ok(devices.as_array().into_iter().flatten().filter_map(dimm).collect())
 }
 
 fn record(session: &Session, vmid: u32, config: &mut VmConfig, mib: u64) -> Done<()> {
@@ -337,30 +282,22 @@ mod tests {
     fn dimm_sizes_double_after_every_32() {
         let dimms = ladder(&config("sockets: 2\n"), 66_560);
         let count = |size| dimms.iter().filter(|dimm| dimm.size_mib == size).count();
-        assert_eq!(
-            (count(512), count(1024), count(2048), dimms.len()),
-            (32, 32, 8, 72)
-        );
+        assert_eq!((count(512), count(1024), count(2048), dimms.len()), (32, 32, 8, 72));
         assert_eq!(dimms.last().map(|dimm| dimm.total_mib), Some(66_560));
         assert_eq!((dimms[0].node, dimms[1].node, dimms[32].node), (0, 1, 0));
     }
 
     #[test]
     fn an_unaligned_size_ends_above_itself() {
-        assert_eq!(
-            ladder(&config(""), 2100).last().map(|dimm| dimm.total_mib),
-            Some(2560)
-        );
+        assert_eq!(ladder(&config(""), 2100).last().map(|dimm| dimm.total_mib), Some(2560));
         assert_eq!(ladder(&config(""), 1024), []);
     }
 
     #[test]
     fn huge_pages_of_1_gib_start_with_1_gib_for_each_socket() {
         let dimms = ladder(&config("hugepages: 1024\nsockets: 2\n"), 4096);
-        let shape: Vec<(u64, u64)> = dimms
-            .iter()
-            .map(|dimm| (dimm.size_mib, dimm.total_mib))
-            .collect();
+        let shape: Vec<(u64, u64)> =
+            dimms.iter().map(|dimm| (dimm.size_mib, dimm.total_mib)).collect();
         assert_eq!(shape, [(1024, 3072), (1024, 4096)]);
     }
 }

@@ -52,12 +52,8 @@ impl<'a> Monitor<'a> {
 
     /// Runs one command of the human monitor. Its errors are only in the output, which Proxmox VE ignores.
     pub(crate) fn human(&self, line: &str) -> Done<()> {
-        self.command_within(
-            HMP_TIMEOUT,
-            "human-monitor-command",
-            json!({ "command-line": line }),
-        )
-        .map(|_| ())
+        self.command_within(HMP_TIMEOUT, "human-monitor-command", json!({ "command-line": line }))
+            .map(|_| ())
     }
 
     /// Runs one command with a timeout of `seconds`.
@@ -78,10 +74,7 @@ impl<'a> Monitor<'a> {
             client.execute(execute, arguments)
         });
         answer.map_err(|why| {
-            Failure::died(format!(
-                "VM {} qmp command '{execute}' failed - {why}",
-                self.vmid
-            ))
+            Failure::died(format!("VM {} qmp command '{execute}' failed - {why}", self.vmid))
         })
     }
 
@@ -91,8 +84,7 @@ impl<'a> Monitor<'a> {
     }
 
     fn socket(&self) -> std::path::PathBuf {
-        self.session
-            .path(format!("run/qemu-server/{}.qmp", self.vmid))
+        self.session.path(format!("run/qemu-server/{}.qmp", self.vmid))
     }
 
     fn open(&self, seconds: f64) -> Result<Client, String> {
@@ -100,12 +92,7 @@ impl<'a> Monitor<'a> {
             .connect(seconds)
             .map_err(|why| format!("unable to connect to VM {} qmp socket - {why}", self.vmid))?;
         let deadline = Instant::now() + self.session.delays().timeout(seconds);
-        Ok(Client {
-            stream,
-            deadline,
-            received: Vec::new(),
-            sent: 0,
-        })
+        Ok(Client { stream, deadline, received: Vec::new(), sent: 0 })
     }
 
     /// Repeats the attempt only if the queue of waiting clients is full.
@@ -151,19 +138,14 @@ impl Client {
         if self.execute("qmp_capabilities", json!({})).is_err() {
             return Vec::new();
         }
-        commands
-            .iter()
-            .map_while(|execute| self.execute(execute, json!({})).ok())
-            .collect()
+        commands.iter().map_while(|execute| self.execute(execute, json!({})).ok()).collect()
     }
 
     fn execute(&mut self, execute: &str, arguments: Value) -> Result<Value, String> {
         self.sent += 1;
         let id = format!("{}:{}", std::process::id(), self.sent);
-        let request = format!(
-            "{}\n",
-            json!({ "execute": execute, "arguments": arguments, "id": id })
-        );
+        let request =
+            format!("{}\n", json!({ "execute": execute, "arguments": arguments, "id": id }));
         self.stream
             .write_all(request.as_bytes())
             .map_err(|_| "client closed connection".to_owned())?;
@@ -197,9 +179,7 @@ impl Client {
             }
             // A timeout of less than a millisecond would mean no timeout.
             let limit = left.max(Duration::from_millis(1));
-            self.stream
-                .set_read_timeout(Some(limit))
-                .map_err(|error| error.to_string())?;
+            self.stream.set_read_timeout(Some(limit)).map_err(|error| error.to_string())?;
             let mut buffer = [0; 16 * 1024];
             match self.stream.read(&mut buffer) {
                 Ok(0) => return Err("client closed connection".to_owned()),

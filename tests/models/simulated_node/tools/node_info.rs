@@ -19,27 +19,18 @@ pub(crate) const REPOSITORY_ID: &str = "0123456789abcdef";
 /// The result of `/nodes/NODE/status`. A new process has no earlier sample, so `cpu` and `wait` are 0.
 pub(crate) fn status(session: &Session) -> Value {
     let words = |path: &str| -> Vec<String> {
-        session
-            .read(path)
-            .unwrap_or_default()
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect()
+        session.read(path).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
     };
     let meminfo = session.read("proc/meminfo").unwrap_or_default();
     let bytes = |key: &str| -> u64 {
-        let line = meminfo
-            .lines()
-            .find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
-        line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok())
-            .unwrap_or(0)
+        let line = meminfo.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
+        line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
             * 1024
     };
     let load: Vec<String> = words("proc/loadavg").into_iter().take(3).collect();
-    let uptime = words("proc/uptime")
-        .first()
-        .and_then(|text| text.parse::<f64>().ok())
-        .unwrap_or(0.0) as u64;
+    let uptime =
+        words("proc/uptime").first().and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0)
+            as u64;
     let shared: u64 = session
         .read("sys/kernel/mm/ksm/pages_sharing")
         .and_then(|text| text.trim().parse().ok())
@@ -70,10 +61,7 @@ pub(crate) fn status(session: &Session) -> Value {
 /// The release and the version of the kernel in `/proc/version`: `Linux version RELEASE (…) VERSION`.
 fn kernel_words(session: &Session) -> [String; 2] {
     let text = session.read("proc/version").unwrap_or_default();
-    let rest = text
-        .trim()
-        .strip_prefix("Linux version ")
-        .unwrap_or_default();
+    let rest = text.trim().strip_prefix("Linux version ").unwrap_or_default();
     let release = rest.split(' ').next().unwrap_or_default().to_owned();
     let version = rest.find('#').map_or("", |start| &rest[start..]).to_owned();
     [release, version]
@@ -87,16 +75,13 @@ fn kernel(session: &Session) -> Value {
 fn cpu_info(session: &Session) -> Value {
     let text = session.read("proc/cpuinfo").unwrap_or_default();
     let field = |name: &str| {
-        let value = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':'));
+        let value =
+            text.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':'));
         value.unwrap_or_default().trim().to_owned()
     };
     let cpus = super::status::host_cpus(session);
-    let sockets = text
-        .lines()
-        .filter(|line| line.starts_with("physical id"))
-        .collect::<BTreeSet<_>>();
+    let sockets =
+        text.lines().filter(|line| line.starts_with("physical id")).collect::<BTreeSet<_>>();
     json!({
         "cores": cpus, "cpus": cpus, "sockets": sockets.len().max(1), "family": field("cpu family"), "flags": field("flags"),
         "hvm": "", "mhz": field("cpu MHz"), "model": field("model name"), "user_hz": 100, "vendor": field("vendor_id"),

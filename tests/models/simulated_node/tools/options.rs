@@ -27,20 +27,14 @@ pub(crate) struct Spec {
 
 /// An option of a command.
 pub(crate) fn spec(name: &str, takes: Takes) -> Spec {
-    Spec {
-        name: name.to_owned(),
-        takes,
-    }
+    Spec { name: name.to_owned(), takes }
 }
 
 /// The options of `qm set`: every option of the configuration, and the options of the command itself.
 pub(crate) fn update_specs() -> Vec<Spec> {
     let keys = schema::names().into_iter().map(|name| {
         let boolean = schema::rule(&name).is_some_and(|rule| rule.kind == Kind::Boolean);
-        Spec {
-            takes: if boolean { Takes::Flag } else { Takes::Value },
-            name,
-        }
+        Spec { takes: if boolean { Takes::Flag } else { Takes::Value }, name }
     });
     let steering = [
         spec("digest", Takes::Value),
@@ -111,10 +105,9 @@ pub(crate) fn parse(
         let value = match (attached, found.takes) {
             (Some(value), _) => value,
             // The value of a flag must not look like an option; the value of another option can be any text.
-            (None, Takes::Flag) => rest
-                .next_if(|next| !next.starts_with('-'))
-                .cloned()
-                .unwrap_or_default(),
+            (None, Takes::Flag) => {
+                rest.next_if(|next| !next.starts_with('-')).cloned().unwrap_or_default()
+            }
             (None, Takes::Value | Takes::List) => match rest.next() {
                 Some(value) => value.clone(),
                 None => {
@@ -131,11 +124,7 @@ pub(crate) fn parse(
     }
     for found in specs.iter().filter(|spec| spec.takes == Takes::Flag) {
         if let Some(value) = parsed.options.get_mut(&found.name) {
-            let on = if value.is_empty() {
-                Some(true)
-            } else {
-                schema::boolean(value)
-            };
+            let on = if value.is_empty() { Some(true) } else { schema::boolean(value) };
             let on = on.ok_or_else(|| Failure::unparsable("unable to parse boolean option"))?;
             *value = u8::from(on).to_string();
         }
@@ -157,27 +146,19 @@ fn store(options: &mut BTreeMap<String, String>, found: &Spec, value: String) {
 
 /// Finds an option by its name or by an unambiguous prefix.
 fn find<'a>(specs: &'a [Spec], name: &str) -> Result<&'a Spec, String> {
-    if let Some(exact) = specs
-        .iter()
-        .find(|spec| spec.name.eq_ignore_ascii_case(name))
-    {
+    if let Some(exact) = specs.iter().find(|spec| spec.name.eq_ignore_ascii_case(name)) {
         return Ok(exact);
     }
     let lower = name.to_ascii_lowercase();
-    let mut fitting: Vec<&Spec> = specs
-        .iter()
-        .filter(|spec| spec.name.starts_with(&lower))
-        .collect();
+    let mut fitting: Vec<&Spec> =
+        specs.iter().filter(|spec| spec.name.starts_with(&lower)).collect();
     fitting.sort_by(|a, b| a.name.cmp(&b.name));
     match fitting.as_slice() {
         [] => Err(format!("Unknown option: {name}\n")),
         [only] => Ok(only),
         several => {
             let names: Vec<&str> = several.iter().map(|spec| spec.name.as_str()).collect();
-            Err(format!(
-                "Option {name} is ambiguous ({})\n",
-                names.join(", ")
-            ))
+            Err(format!("Option {name} is ambiguous ({})\n", names.join(", ")))
         }
     }
 }
@@ -185,11 +166,7 @@ fn find<'a>(specs: &'a [Spec], name: &str) -> Result<&'a Spec, String> {
 /// Returns the positional arguments, which must be exactly `COUNT`.
 pub(crate) fn positional<const COUNT: usize>(parsed: &mut Parsed) -> Done<[String; COUNT]> {
     let given = std::mem::take(&mut parsed.positional);
-    let headline = if given.len() < COUNT {
-        "not enough arguments"
-    } else {
-        "too many arguments"
-    };
+    let headline = if given.len() < COUNT { "not enough arguments" } else { "too many arguments" };
     given.try_into().map_err(|_| Failure::unparsable(headline))
 }
 
@@ -239,9 +216,7 @@ fn check_config_ids(list: &str) -> Result<(), String> {
         id.len() >= 2 && id.starts_with(|c: char| c.is_ascii_alphabetic()) && id.chars().all(inner)
     };
     match schema::split_list(list).find(|id| !valid(id)) {
-        Some(id) => Err(format!(
-            "invalid format - invalid configuration ID '{id}'\n"
-        )),
+        Some(id) => Err(format!("invalid format - invalid configuration ID '{id}'\n")),
         None => Ok(()),
     }
 }
@@ -253,10 +228,7 @@ mod tests {
     fn parse_set(line: &str) -> (Done<Parsed>, String) {
         let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let mut complaints = String::new();
-        (
-            parse(&update_specs(), &args, |text| complaints.push_str(text)),
-            complaints,
-        )
+        (parse(&update_specs(), &args, |text| complaints.push_str(text)), complaints)
     }
 
     fn options(line: &str) -> String {
@@ -274,19 +246,13 @@ mod tests {
     fn options_take_one_or_two_dashes_an_equals_sign_and_short_forms() {
         assert_eq!(options("101 --vcpus 2 -cores=4"), "cores=4 vcpus=2");
         assert_eq!(options("--vcp 3"), "vcpus=3");
-        assert_eq!(
-            options("--delete vcpus --delete=shares"),
-            "delete=vcpus,shares"
-        );
+        assert_eq!(options("--delete vcpus --delete=shares"), "delete=vcpus,shares");
         assert_eq!(options("--vcpus 1 --vcpus 2"), "vcpus=2");
     }
 
     #[test]
     fn a_flag_needs_no_value_and_takes_words_for_yes_and_no() {
-        assert_eq!(
-            options("--skiplock --numa no --onboot On"),
-            "numa=0 onboot=1 skiplock=1"
-        );
+        assert_eq!(options("--skiplock --numa no --onboot On"), "numa=0 onboot=1 skiplock=1");
         assert_eq!(
             parse_set("--numa perhaps").0,
             Err(Failure::unparsable("unable to parse boolean option"))
@@ -301,10 +267,7 @@ mod tests {
             complaints.starts_with("Unknown option: colour\nOption c is ambiguous ("),
             "{complaints}"
         );
-        assert!(
-            complaints.ends_with("Option vcpus requires an argument\n"),
-            "{complaints}"
-        );
+        assert!(complaints.ends_with("Option vcpus requires an argument\n"), "{complaints}");
     }
 
     #[test]
@@ -317,9 +280,6 @@ mod tests {
                 "{wrong}"
             );
         }
-        assert_eq!(
-            vmid("web").unwrap_err(),
-            "type check ('integer') failed - got 'web'"
-        );
+        assert_eq!(vmid("web").unwrap_err(), "type check ('integer') failed - got 'web'");
     }
 }

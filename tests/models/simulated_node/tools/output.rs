@@ -49,11 +49,8 @@ impl Format {
             (Self::Yaml, _) => format!("---\n{}", serde_yaml::to_string(data).unwrap_or_default()),
             (Self::Text, Value::Array(rows)) if rows.is_empty() => String::new(),
             (Self::Text, Value::Array(rows)) if rows.iter().all(Value::is_object) => {
-                let names: BTreeSet<&String> = rows
-                    .iter()
-                    .filter_map(Value::as_object)
-                    .flat_map(|row| row.keys())
-                    .collect();
+                let names: BTreeSet<&String> =
+                    rows.iter().filter_map(Value::as_object).flat_map(|row| row.keys()).collect();
                 let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
                 let rows = rows
                     .iter()
@@ -66,13 +63,7 @@ impl Format {
             }
             (Self::Text, Value::Object(fields)) => {
                 let row = |(key, value): (&String, &Value)| {
-                    vec![
-                        Cell {
-                            text: key.clone(),
-                            right: false,
-                        },
-                        Cell::left(value),
-                    ]
+                    vec![Cell { text: key.clone(), right: false }, Cell::left(value)]
                 };
                 table(Some(&["key", "value"]), fields.iter().map(row).collect())
             }
@@ -122,10 +113,7 @@ struct Cell {
 
 impl Cell {
     fn new(value: &Value) -> Self {
-        Self {
-            right: value.is_number(),
-            ..Self::left(value)
-        }
+        Self { right: value.is_number(), ..Self::left(value) }
     }
 
     fn left(value: &Value) -> Self {
@@ -143,9 +131,7 @@ fn table(header: Option<&[&str]>, rows: Vec<Vec<Cell>>) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
         let title = header.map_or(0, |names| names[column].chars().count());
-        rows.iter()
-            .map(|row| row[column].text.chars().count())
-            .fold(title, usize::max)
+        rows.iter().map(|row| row[column].text.chars().count()).fold(title, usize::max)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let rule = |left: char, line: &str, cross: char, right: char| {
@@ -153,16 +139,9 @@ fn table(header: Option<&[&str]>, rows: Vec<Vec<Cell>>) -> String {
         format!("{left}{}{right}\n", cells.join(&cross.to_string()))
     };
     let line = |cells: Vec<(&str, bool)>| {
-        let cells = cells
-            .into_iter()
-            .zip(&widths)
-            .map(|((text, right), width)| {
-                if right {
-                    format!(" {text:>width$} ")
-                } else {
-                    format!(" {text:<width$} ")
-                }
-            });
+        let cells = cells.into_iter().zip(&widths).map(|((text, right), width)| {
+            if right { format!(" {text:>width$} ") } else { format!(" {text:<width$} ") }
+        });
         format!("│{}│\n", cells.collect::<Vec<_>>().join("│"))
     };
     let mut text = rule('┌', "─", '┬', '┐');
@@ -171,11 +150,7 @@ fn table(header: Option<&[&str]>, rows: Vec<Vec<Cell>>) -> String {
     if let Some(names) = header {
         let right = |column: usize| rows.iter().all(|row| row[column].right);
         text.push_str(&line(
-            names
-                .iter()
-                .enumerate()
-                .map(|(column, name)| (*name, right(column)))
-                .collect(),
+            names.iter().enumerate().map(|(column, name)| (*name, right(column))).collect(),
         ));
         separator = rule('╞', "═", '╪', '╡');
     }
@@ -184,11 +159,7 @@ fn table(header: Option<&[&str]>, rows: Vec<Vec<Cell>>) -> String {
             text.push_str(&separator);
             separator = rule('├', "─", '┼', '┤');
         }
-        text.push_str(&line(
-            row.iter()
-                .map(|cell| (cell.text.as_str(), cell.right))
-                .collect(),
-        ));
+        text.push_str(&line(row.iter().map(|cell| (cell.text.as_str(), cell.right)).collect()));
     }
     text + &last
 }
@@ -198,10 +169,7 @@ pub(crate) fn indented(key: &str, value: &Value) -> String {
     match value {
         Value::Object(fields) => {
             let inner = fields.iter().flat_map(|(key, value)| {
-                indented(key, value)
-                    .lines()
-                    .map(|line| format!("\t{line}\n"))
-                    .collect::<Vec<_>>()
+                indented(key, value).lines().map(|line| format!("\t{line}\n")).collect::<Vec<_>>()
             });
             std::iter::once(format!("{key}:\n")).chain(inner).collect()
         }

@@ -147,10 +147,7 @@ fn load(session: &Session, vmid: u32) -> Done<(CtConf, String)> {
     let skip = |line: &str| session.warn(&format!("vm {vmid} - unable to parse config: {line}\n"));
     let conf = CtConf::parse(&text, skip);
     // Config.pm: is_valid_lxc_conf_key.
-    let keys = conf
-        .raw
-        .iter()
-        .filter_map(|line| line.split([':', '=', ' ']).next());
+    let keys = conf.raw.iter().filter_map(|line| line.split([':', '=', ' ']).next());
     for key in keys.filter(|key| key.starts_with("lxc.cgroup.")) {
         session.warn(&format!(
             "vm {vmid} - {key} is deprecated, this will be a hard error in the future!\n"
@@ -197,15 +194,8 @@ fn pending(session: &Session, args: &[String]) -> Done<u8> {
 
 fn specs() -> Vec<Spec> {
     let numbers = NUMBERS.iter().map(|(name, ..)| *name);
-    let values = numbers.chain([
-        "description",
-        "digest",
-        "features",
-        "hostname",
-        "lock",
-        "onboot",
-        "tags",
-    ]);
+    let values =
+        numbers.chain(["description", "digest", "features", "hostname", "lock", "onboot", "tags"]);
     let mut specs: Vec<Spec> = values.map(|name| spec(name, Takes::Value)).collect();
     specs.extend(["delete", "revert"].map(|name| spec(name, Takes::List)));
     specs
@@ -220,11 +210,7 @@ fn check(options: &BTreeMap<String, String>) -> Done<()> {
         };
         let is_whole = value.bytes().all(|b| b.is_ascii_digit());
         let number = value.parse::<f64>().ok();
-        let kind = if name == "cpulimit" {
-            "number"
-        } else {
-            "integer"
-        };
+        let kind = if name == "cpulimit" { "number" } else { "integer" };
         let why = match number.filter(|_| is_whole || kind == "number") {
             None => format!("type check ('{kind}') failed - got '{value}'"),
             Some(number) if number < least => format!("value must have a minimum value of {least}"),
@@ -238,11 +224,7 @@ fn check(options: &BTreeMap<String, String>) -> Done<()> {
         let why = format!("value may only be {NOTES_MAX} characters long");
         errors.push(("description".to_owned(), why));
     }
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::parameters(errors, EARLY))
-    }
+    if errors.is_empty() { Ok(()) } else { Err(Failure::parameters(errors, EARLY)) }
 }
 
 fn set(session: &Session, args: &[String]) -> Done<u8> {
@@ -280,9 +262,8 @@ fn set(session: &Session, args: &[String]) -> Done<u8> {
     let mut errors = Vec::new();
     for option in split_list(&delete) {
         if !keys.active.contains_key(option) {
-            session.warn(&format!(
-                "cannot delete '{option}' - not set in current configuration!\n"
-            ));
+            session
+                .warn(&format!("cannot delete '{option}' - not set in current configuration!\n"));
             continue;
         }
         let output = match option {
@@ -408,10 +389,7 @@ impl Group<'_> {
         let file = self.file(name);
         fs::write(self.session.path(&file), format!("{value}\n")).map_err(|error| {
             let why = store::system_text(&error);
-            Refusal {
-                why: format!("unable to open file '/{file}' - {why}"),
-                code: DIE,
-            }
+            Refusal { why: format!("unable to open file '/{file}' - {why}"), code: DIE }
         })
     }
 }

@@ -30,11 +30,7 @@ pub(crate) fn check(session: &Session, name: &str, vmid: u32) -> Done<()> {
     match name {
         "start" => {
             let writable = store::is_quorate(session);
-            if writable {
-                Ok(())
-            } else {
-                Err(Failure::died("cluster not ready - no quorum?"))
-            }
+            if writable { Ok(()) } else { Err(Failure::died("cluster not ready - no quorum?")) }
         }
         "suspend" | "resume" | "reboot" if !running => {
             Err(Failure::died(format!("VM {vmid} not running")))
@@ -49,10 +45,7 @@ pub(crate) fn check(session: &Session, name: &str, vmid: u32) -> Done<()> {
 fn is_paused(session: &Session, vmid: u32) -> bool {
     let answer = Monitor::new(session, vmid).command("query-status", json!({}));
     answer.is_ok_and(|answer| {
-        matches!(
-            answer["status"].as_str(),
-            Some("paused" | "prelaunch" | "suspended")
-        )
+        matches!(answer["status"].as_str(), Some("paused" | "prelaunch" | "suspended"))
     })
 }
 
@@ -66,9 +59,7 @@ pub(crate) fn change(session: &Session, name: &str, vmid: u32, skiplock: bool) -
             if config.get("lock") != Some("backup") && !skiplock {
                 check_config_lock(&config)?;
             }
-            Monitor::new(session, vmid)
-                .command("stop", json!({}))
-                .map(|_| ())
+            Monitor::new(session, vmid).command("stop", json!({})).map(|_| ())
         }
         "resume" => resume(session, vmid, &config, skiplock),
         "reboot" => {
@@ -102,9 +93,7 @@ fn start(
     let (sockets, cores) = config.topology();
     let allowed = status::host_cpus(session);
     if sockets * cores > allowed {
-        return Err(Failure::died(format!(
-            "MAX {allowed} vcpus allowed per VM on this node"
-        )));
+        return Err(Failure::died(format!("MAX {allowed} vcpus allowed per VM on this node")));
     }
     memory::check_at_start(session, &config)?;
     if Topology::of(&config.active.clone().into_iter().collect()).is_err() {
@@ -112,10 +101,8 @@ fn start(
     }
     notify_node(session, vmid, word)?;
     let socket = session.path(format!("run/qemu-server/{vmid}.qmp"));
-    wait_until(session, || {
-        store::running_pid(session, vmid).is_some() && socket.exists()
-    })
-    .map_err(|()| Failure::died("start failed: QEMU exited with code 1"))?;
+    wait_until(session, || store::running_pid(session, vmid).is_some() && socket.exists())
+        .map_err(|()| Failure::died("start failed: QEMU exited with code 1"))?;
     hookscript::notify(session, (vmid, &config), "post-start");
     Ok(())
 }
@@ -147,9 +134,7 @@ fn resume(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Do
     let monitor = Monitor::new(session, vmid);
     let answer = monitor.command("query-status", json!({}))?;
     if config.flag("template") {
-        return Err(Failure::died(format!(
-            "VM {vmid} is a template and cannot be resumed!"
-        )));
+        return Err(Failure::died(format!("VM {vmid} is a template and cannot be resumed!")));
     }
     if answer["status"] == "running" {
         return Ok(());

@@ -38,18 +38,11 @@ pub(crate) fn run(session: &Session, args: &[String]) -> Done<u8> {
         return Ok(usage(session, "no command specified"));
     };
     let Some((name, _)) = COMMANDS.iter().find(|(name, _)| name == command) else {
-        return Ok(usage(
-            session,
-            &format!("unknown command 'pvesh {command}'"),
-        ));
+        return Ok(usage(session, &format!("unknown command 'pvesh {command}'")));
     };
     // The method is determined before the options are parsed, because it decides which options exist.
     let Some(path) = rest.first() else {
-        return Err(with_usage(
-            session,
-            name,
-            Failure::unparsable("not enough arguments"),
-        ));
+        return Err(with_usage(session, name, Failure::unparsable("not enough arguments")));
     };
     let Some(method) = Method::find(name, path) else {
         session.warn(&format!("No '{name}' handler defined for '{path}'\n"));
@@ -77,9 +70,7 @@ fn call(
     specs.push(spec("output-format", Takes::Value));
     let mut parsed = options::parse(&specs, args, |complaint| session.warn(complaint))?;
     let [_path] = options::positional(&mut parsed)?;
-    let format = parsed
-        .take("output-format")
-        .map_or(Ok(Format::Text), |name| Format::named(&name));
+    let format = parsed.take("output-format").map_or(Ok(Format::Text), |name| Format::named(&name));
     let format = format
         .map_err(|why| Failure::parameters(vec![("output-format".to_owned(), why)], EARLY))?;
     let quiet = parsed.take_flag("quiet");
@@ -100,13 +91,10 @@ fn call(
 }
 
 fn usage(session: &Session, reason: &str) -> u8 {
-    let lines = COMMANDS
-        .iter()
-        .map(|(name, arguments)| format!("       pvesh {name} {arguments}\n"));
+    let lines =
+        COMMANDS.iter().map(|(name, arguments)| format!("       pvesh {name} {arguments}\n"));
     let text: String = lines.collect();
-    session.warn(&format!(
-        "ERROR: {reason}\nUSAGE: pvesh <COMMAND> [ARGS] [OPTIONS]\n\n{text}"
-    ));
+    session.warn(&format!("ERROR: {reason}\nUSAGE: pvesh <COMMAND> [ARGS] [OPTIONS]\n\n{text}"));
     DIE
 }
 
@@ -114,9 +102,7 @@ fn with_usage(session: &Session, name: &str, failure: Failure) -> Failure {
     if !matches!(failure, Failure::BadRequest { .. }) {
         return failure;
     }
-    session.warn(&format!(
-        "{}pvesh {name} <api_path> [OPTIONS] [FORMAT_OPTIONS]\n",
-        failure.text()
-    ));
+    session
+        .warn(&format!("{}pvesh {name} <api_path> [OPTIONS] [FORMAT_OPTIONS]\n", failure.text()));
     Failure::Injected(failure.code())
 }

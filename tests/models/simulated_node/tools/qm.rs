@@ -84,12 +84,8 @@ fn full_name(word: &str) -> Option<&'static str> {
 }
 
 fn usage_text() -> String {
-    let lines = COMMANDS
-        .iter()
-        .map(|(name, arguments)| format!("       qm {name} {arguments}\n"));
-    std::iter::once("USAGE: qm <COMMAND> [ARGS] [OPTIONS]\n\n".to_owned())
-        .chain(lines)
-        .collect()
+    let lines = COMMANDS.iter().map(|(name, arguments)| format!("       qm {name} {arguments}\n"));
+    std::iter::once("USAGE: qm <COMMAND> [ARGS] [OPTIONS]\n\n".to_owned()).chain(lines).collect()
 }
 
 fn usage(session: &Session, reason: &str) -> u8 {
@@ -120,9 +116,8 @@ fn parse_vm(session: &Session, specs: &[Spec], args: &[String]) -> Done<(u32, Pa
 }
 
 fn set(session: &Session, args: &[String]) -> Done<u8> {
-    let mut parsed = options::parse(&options::update_specs(), args, |complaint| {
-        session.warn(complaint)
-    })?;
+    let mut parsed =
+        options::parse(&options::update_specs(), args, |complaint| session.warn(complaint))?;
     let [text] = options::positional(&mut parsed)?;
     let vmid = options::check_config_values(&parsed.options, &text)?;
     let mut update = Update::new(vmid, parsed)?;
@@ -142,10 +137,7 @@ fn create(session: &Session, args: &[String]) -> Done<u8> {
             "unable to create VM {vmid} - VM {vmid} already exists on node '{node}'"
         )));
     }
-    let config = VmConfig {
-        active: parsed.options,
-        ..VmConfig::default()
-    };
+    let config = VmConfig { active: parsed.options, ..VmConfig::default() };
     store::write(session, vmid, &config).map(|()| 0)
 }
 
@@ -154,9 +146,7 @@ fn destroy(session: &Session, args: &[String]) -> Done<u8> {
     let (vmid, _) = parse_vm(session, &[], args)?;
     let _lock = store::lock(session, vmid)?;
     if store::running_pid(session, vmid).is_some() {
-        return Err(Failure::died(format!(
-            "VM {vmid} is running - destroy failed"
-        )));
+        return Err(Failure::died(format!("VM {vmid} is running - destroy failed")));
     }
     let (config, _) = store::load(session, vmid)?;
     check_config_lock(&config)?;
@@ -176,10 +166,7 @@ fn config(session: &Session, args: &[String]) -> Done<u8> {
     if current && snapshot.is_some() {
         let clash = "cannot use 'snapshot' parameter with 'current'".to_owned();
         return Err(Failure::parameters(
-            vec![
-                ("current".to_owned(), clash.clone()),
-                ("snapshot".to_owned(), clash),
-            ],
+            vec![("current".to_owned(), clash.clone()), ("snapshot".to_owned(), clash)],
             DIE,
         ));
     }
@@ -231,17 +218,14 @@ pub(super) fn pending_lines(config: &VmConfig) -> String {
         lines.insert(key, text);
     }
     for (key, value) in config.pending.iter().filter(|(key, _)| *key != "delete") {
-        lines
-            .entry(key)
-            .or_insert_with(|| format!("new {key}: {}\n", shown(key, value)));
+        lines.entry(key).or_insert_with(|| format!("new {key}: {}\n", shown(key, value)));
     }
     lines.into_values().collect()
 }
 
 fn list(session: &Session, args: &[String]) -> Done<u8> {
-    let mut parsed = options::parse(&[spec("full", Takes::Flag)], args, |complaint| {
-        session.warn(complaint)
-    })?;
+    let mut parsed =
+        options::parse(&[spec("full", Takes::Flag)], args, |complaint| session.warn(complaint))?;
     let [] = options::positional(&mut parsed)?;
     let vms = status::of_vms(session, None, parsed.take_flag("full"))?;
     if vms.is_empty() {
@@ -252,23 +236,12 @@ fn list(session: &Session, args: &[String]) -> Done<u8> {
     };
     let mut text = row("VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID");
     for (vmid, vm) in &vms {
-        let status = vm
-            .get("qmpstatus")
-            .or_else(|| vm.get("status"))
-            .and_then(|status| status.as_str());
-        let memory = vm
-            .get("maxmem")
-            .and_then(serde_json::Value::as_u64)
-            .unwrap_or(0)
-            / (1024 * 1024);
-        let pid = vm
-            .get("pid")
-            .and_then(serde_json::Value::as_u64)
-            .unwrap_or(0);
-        let name = vm
-            .get("name")
-            .and_then(|name| name.as_str())
-            .unwrap_or_default();
+        let status =
+            vm.get("qmpstatus").or_else(|| vm.get("status")).and_then(|status| status.as_str());
+        let memory =
+            vm.get("maxmem").and_then(serde_json::Value::as_u64).unwrap_or(0) / (1024 * 1024);
+        let pid = vm.get("pid").and_then(serde_json::Value::as_u64).unwrap_or(0);
+        let name = vm.get("name").and_then(|name| name.as_str()).unwrap_or_default();
         text.push_str(&row(
             &vmid.to_string(),
             name,
@@ -285,9 +258,7 @@ fn list(session: &Session, args: &[String]) -> Done<u8> {
 fn show_status(session: &Session, args: &[String]) -> Done<u8> {
     let (vmid, mut parsed) = parse_vm(session, &[spec("verbose", Takes::Flag)], args)?;
     store::load(session, vmid)?;
-    let vm = status::of_vms(session, Some(vmid), true)?
-        .remove(&vmid)
-        .unwrap_or_default();
+    let vm = status::of_vms(session, Some(vmid), true)?.remove(&vmid).unwrap_or_default();
     if parsed.take_flag("verbose") {
         let text: String = vm
             .iter()
@@ -296,10 +267,7 @@ fn show_status(session: &Session, args: &[String]) -> Done<u8> {
             .collect();
         session.print(&text);
     } else {
-        let status = vm
-            .get("qmpstatus")
-            .and_then(|status| status.as_str())
-            .unwrap_or("unknown");
+        let status = vm.get("qmpstatus").and_then(|status| status.as_str()).unwrap_or("unknown");
         session.print(&format!("status: {status}\n"));
     }
     Ok(0)

@@ -49,15 +49,8 @@ impl RoundRobin {
 
     /// The fields of a VM, and whether they have the format of Proxmox VE 9.
     fn vm(&self, vmid: &str) -> Option<(&Fields, bool)> {
-        let new = self
-            .0
-            .get(&format!("pve-vm-9.0/{vmid}"))
-            .map(|fields| (fields, true));
-        new.or_else(|| {
-            self.0
-                .get(&format!("pve2.3-vm/{vmid}"))
-                .map(|fields| (fields, false))
-        })
+        let new = self.0.get(&format!("pve-vm-9.0/{vmid}")).map(|fields| (fields, true));
+        new.or_else(|| self.0.get(&format!("pve2.3-vm/{vmid}")).map(|fields| (fields, false)))
     }
 
     /// The fields of a node. The first ones are the same in both formats.
@@ -126,11 +119,7 @@ pub(crate) fn resources(session: &Session, only: Option<&str>) -> Value {
         }));
     }
     if wanted("storage") {
-        entries.extend(
-            node_names(session)
-                .iter()
-                .map(|node| storage_entry(&rrd, node)),
-        );
+        entries.extend(node_names(session).iter().map(|node| storage_entry(&rrd, node)));
     }
     if wanted("network") {
         entries.extend(node_names(session).iter().map(|node| {
@@ -193,41 +182,28 @@ fn add_usage(entry: &mut Map<String, Value>, fields: &Fields, new: bool) {
 
 /// The state of an HA service: the state from the manager, or else the requested state.
 fn ha_state(session: &Session, service: &str) -> Option<Value> {
-    let status: Value = serde_json::from_str(
-        &session
-            .read("etc/pve/ha/manager_status")
-            .unwrap_or_default(),
-    )
-    .unwrap_or_default();
+    let status: Value =
+        serde_json::from_str(&session.read("etc/pve/ha/manager_status").unwrap_or_default())
+            .unwrap_or_default();
     if let Some(state) = status["service_status"][service].get("state") {
         return Some(state.clone());
     }
     let resources = session.read("etc/pve/ha/resources.cfg")?;
     let (kind, id) = service.split_once(':')?;
-    let mut lines = resources
-        .lines()
-        .skip_while(|line| line.trim_end() != format!("{kind}: {id}"));
+    let mut lines = resources.lines().skip_while(|line| line.trim_end() != format!("{kind}: {id}"));
     lines.next()?;
     let settings = lines.take_while(|line| line.starts_with(char::is_whitespace));
-    let state = settings
-        .filter_map(|line| line.trim().strip_prefix("state "))
-        .next();
+    let state = settings.filter_map(|line| line.trim().strip_prefix("state ")).next();
     Some(json!(state.map_or("started", str::trim)))
 }
 
 /// The `ha` part of a VM's status: whether HA manages the VM, and its state.
 pub(crate) fn ha_of(session: &Session, vmid: u32) -> Value {
     let resources = session.read("etc/pve/ha/resources.cfg").unwrap_or_default();
-    if resources
-        .lines()
-        .any(|line| line.trim_end() == format!("vm: {vmid}"))
-    {
-        let status: Value = serde_json::from_str(
-            &session
-                .read("etc/pve/ha/manager_status")
-                .unwrap_or_default(),
-        )
-        .unwrap_or_default();
+    if resources.lines().any(|line| line.trim_end() == format!("vm: {vmid}")) {
+        let status: Value =
+            serde_json::from_str(&session.read("etc/pve/ha/manager_status").unwrap_or_default())
+                .unwrap_or_default();
         json!({ "managed": 1, "state": status["service_status"][format!("vm:{vmid}")]["state"] })
     } else {
         json!({ "managed": 0 })
@@ -236,10 +212,8 @@ pub(crate) fn ha_of(session: &Session, vmid: u32) -> Value {
 
 fn node_entry(session: &Session, rrd: &RoundRobin, node: &str) -> Map<String, Value> {
     let (members, _) = members(session);
-    let online = members
-        .iter()
-        .find(|(name, _)| name == node)
-        .map(|(_, member)| member["online"] == 1);
+    let online =
+        members.iter().find(|(name, _)| name == node).map(|(_, member)| member["online"] == 1);
     let mut entry = Map::new();
     let mut put = |key: &str, value: Value| entry.insert(key.to_owned(), value);
     put("id", json!(format!("node/{node}")));
@@ -280,10 +254,7 @@ fn storage_entry(rrd: &RoundRobin, node: &str) -> Value {
 /// `/nodes`.
 pub(crate) fn nodes(session: &Session) -> Value {
     let rrd = RoundRobin::read(session);
-    node_names(session)
-        .iter()
-        .map(|node| Value::Object(node_entry(session, &rrd, node)))
-        .collect()
+    node_names(session).iter().map(|node| Value::Object(node_entry(session, &rrd, node))).collect()
 }
 
 /// `/cluster/status`.
@@ -307,10 +278,7 @@ pub(crate) fn cluster_status(session: &Session) -> Value {
     }
     for index in session.perl_order(0..members.len()) {
         let (name, member) = &members[index];
-        let level = rrd
-            .node(name)
-            .and_then(|fields| fields.get(1).cloned())
-            .unwrap_or_default();
+        let level = rrd.node(name).and_then(|fields| fields.get(1).cloned()).unwrap_or_default();
         let mut entry = json!({
             "id": format!("node/{name}"), "level": level, "local": u8::from(name == own), "name": name,
             "nodeid": member["id"], "online": member["online"], "type": "node",
@@ -329,9 +297,7 @@ fn own_address(session: &Session) -> String {
     let address = hosts.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
         let address = words.next()?;
-        words
-            .any(|name| name == session.node())
-            .then(|| address.to_owned())
+        words.any(|name| name == session.node()).then(|| address.to_owned())
     });
     address.unwrap_or_else(|| "127.0.1.1".to_owned())
 }

@@ -50,18 +50,12 @@ pub(super) fn data(
     if session.read(container).is_none() {
         store::load(session, vmid)?;
     }
-    let lines = session
-        .read(format!("var/lib/rrdcached/db/pve-vm-9.0/{vmid}"))
-        .unwrap_or_default();
-    let points: Vec<Map<String, Value>> = lines
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect();
+    let lines = session.read(format!("var/lib/rrdcached/db/pve-vm-9.0/{vmid}")).unwrap_or_default();
+    let points: Vec<Map<String, Value>> =
+        lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let time = |point: &Map<String, Value>| point.get("time").and_then(Value::as_u64);
     let rrd = RoundRobin::read(session);
-    let seen = rrd
-        .node(session.node())
-        .and_then(|fields| fields.get(2)?.parse::<u64>().ok());
+    let seen = rrd.node(session.node()).and_then(|fields| fields.get(2)?.parse::<u64>().ok());
     let newest = points.iter().filter_map(time).max();
     let end = seen.max(newest).unwrap_or(0) / step * step;
     let start = end.saturating_sub((count - 1) * step);
@@ -70,13 +64,7 @@ pub(super) fn data(
         let at = time(point).map(|at| at / step * step);
         within.entry(at.unwrap_or(0)).or_default().push(point);
     }
-    let at = |time| {
-        joined(
-            time,
-            within.get(&time).map_or(&[], Vec::as_slice),
-            consolidate,
-        )
-    };
+    let at = |time| joined(time, within.get(&time).map_or(&[], Vec::as_slice), consolidate);
     Ok((0..count).map(|index| at(start + index * step)).collect())
 }
 

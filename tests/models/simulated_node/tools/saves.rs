@@ -32,9 +32,7 @@ pub(super) fn snapshot(
     let mut unfinished = saved.clone();
     unfinished.insert("snapstate".to_owned(), "prepare".to_owned());
     config.snapshots.insert(name.clone(), unfinished);
-    config
-        .active
-        .insert("lock".to_owned(), "snapshot".to_owned());
+    config.active.insert("lock".to_owned(), "snapshot".to_owned());
     store::write(session, vmid, &config)?;
     drop(lock);
 
@@ -65,9 +63,7 @@ pub(super) fn hibernate(session: &Session, vmid: u32) -> Done<()> {
     check_config_lock(&config)?;
     let volume = allocate(session, vmid, &config, "suspend-2026-01-01")?;
     config.active.insert("vmstate".to_owned(), volume.clone());
-    config
-        .active
-        .insert("lock".to_owned(), "suspending".to_owned());
+    config.active.insert("lock".to_owned(), "suspending".to_owned());
     store::write(session, vmid, &config)?;
     drop(lock);
 
@@ -76,9 +72,7 @@ pub(super) fn hibernate(session: &Session, vmid: u32) -> Done<()> {
     let (mut config, _) = store::load(session, vmid)?;
     if result.is_ok() {
         power::end_qemu(session, vmid)?;
-        config
-            .active
-            .insert("lock".to_owned(), "suspended".to_owned());
+        config.active.insert("lock".to_owned(), "suspended".to_owned());
     } else {
         end(session, vmid);
         free(session, &volume);
@@ -94,10 +88,7 @@ pub(super) fn perl(session: &Session, args: &[String]) -> Done<u8> {
     let [_, program, _, volume, bytes] = args else {
         return Err(unknown());
     };
-    let bytes = bytes
-        .parse()
-        .ok()
-        .filter(|_| program.contains("volume_resize"));
+    let bytes = bytes.parse().ok().filter(|_| program.contains("volume_resize"));
     let bytes: u64 = bytes.ok_or_else(unknown)?;
     let enlarge = || {
         let file = File::options().write(true).open(path(session, volume))?;
@@ -115,9 +106,7 @@ pub(super) fn free(session: &Session, volume: &str) {
 }
 
 fn path(session: &Session, volume: &str) -> PathBuf {
-    session
-        .path("var/lib/vz/images")
-        .join(volume.trim_start_matches("local:"))
+    session.path("var/lib/vz/images").join(volume.trim_start_matches("local:"))
 }
 
 fn allocate(session: &Session, vmid: u32, config: &VmConfig, name: &str) -> Done<String> {
@@ -146,9 +135,7 @@ fn save(session: &Session, vmid: u32, volume: &str) -> Done<()> {
             Some("completed") => return Ok(()),
             Some(_) => {
                 let why = answer["error"].as_str().unwrap_or("unknown error");
-                return Err(Failure::died(format!(
-                    "unable to save VM state and RAM - {why}"
-                )));
+                return Err(Failure::died(format!("unable to save VM state and RAM - {why}")));
             }
         }
     }

@@ -17,9 +17,7 @@ pub(crate) fn start(root: PathBuf, vmid: u32) -> Result<(), String> {
 
 /// Starts the QEMU through which `vzdump` reads the disks of a stopped VM.
 pub(crate) fn prelaunch(root: PathBuf, vmid: u32) -> Result<(), String> {
-    task(root, |session| {
-        power::change(session, "prelaunch", vmid, true)
-    })
+    task(root, |session| power::change(session, "prelaunch", vmid, true))
 }
 
 /// The part of a migration from the node `source` that precedes the start of QEMU on this node.

@@ -38,13 +38,7 @@ pub(crate) struct Delays {
 
 impl Default for Delays {
     fn default() -> Self {
-        Self {
-            speed: 1.0,
-            startup_s: 0.0,
-            flock_s: 10.0,
-            hash_seed: None,
-            overload_s: 0.0,
-        }
+        Self { speed: 1.0, startup_s: 0.0, flock_s: 10.0, hash_seed: None, overload_s: 0.0 }
     }
 }
 
@@ -118,18 +112,9 @@ impl Session {
             .context("etc/pve/local names no node")?
             .to_owned();
         let delays = Delays::load(&root)?;
-        let hash_seed = delays
-            .hash_seed
-            .unwrap_or_else(|| u64::from(std::process::id()));
+        let hash_seed = delays.hash_seed.unwrap_or_else(|| u64::from(std::process::id()));
         let faults = Faults::load(&root, command, args)?;
-        Ok(Self {
-            root,
-            node,
-            delays,
-            faults,
-            hash_seed,
-            in_worker: Cell::new(false),
-        })
+        Ok(Self { root, node, delays, faults, hash_seed, in_worker: Cell::new(false) })
     }
 
     /// The name of the node.
@@ -155,9 +140,7 @@ impl Session {
     /// Prints to stdout. If the pipe is closed, the error is ignored.
     pub(crate) fn print(&self, text: &str) {
         let mut stdout = std::io::stdout().lock();
-        let _ = stdout
-            .write_all(text.as_bytes())
-            .and_then(|()| stdout.flush());
+        let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     }
 
     /// Prints to stderr. In a worker task, both streams go to the log of the task, which `qm` and `pvesh` print to
@@ -180,10 +163,7 @@ impl Session {
             Err(injected @ Failure::Injected(_)) => Err(injected),
             Err(failure) => {
                 let text = failure.text();
-                Ok(Err(text
-                    .strip_suffix('\n')
-                    .unwrap_or(&text)
-                    .replace('\n', " ")))
+                Ok(Err(text.strip_suffix('\n').unwrap_or(&text).replace('\n', " ")))
             }
         }
     }
@@ -210,18 +190,14 @@ impl Session {
 
     /// Applies the faults for this point.
     pub(crate) fn reach(&self, point: Point) -> Done<()> {
-        let effect = self
-            .faults
-            .at(point)
-            .map_err(|error| Failure::died(format!("pve-sim: {error:#}")))?;
+        let effect =
+            self.faults.at(point).map_err(|error| Failure::died(format!("pve-sim: {error:#}")))?;
         effect.map_or(Ok(()), |effect| self.suffer(effect))
     }
 
     /// Whether a fault keeps options pending this time.
     pub(crate) fn leaves_pending(&self) -> Done<bool> {
-        self.faults
-            .leaves_pending()
-            .map_err(|error| Failure::died(format!("pve-sim: {error:#}")))
+        self.faults.leaves_pending().map_err(|error| Failure::died(format!("pve-sim: {error:#}")))
     }
 
     #[expect(

@@ -43,10 +43,7 @@ pub(crate) fn of_vms(
         let (config, _) = store::load(session, vmid)?;
         let pid = store::running_pid(session, vmid);
         let mut vm = from_config(session, vmid, &config);
-        vm.insert(
-            "status".to_owned(),
-            json!(if pid.is_some() { "running" } else { "stopped" }),
-        );
+        vm.insert("status".to_owned(), json!(if pid.is_some() { "running" } else { "stopped" }));
         if let Some(pid) = pid {
             from_processes(session, vmid, pid, &mut vm);
         }
@@ -69,10 +66,7 @@ pub(crate) fn of_vms(
 /// Connects to all monitors one after the other, and then queries them. A monitor with a full queue therefore uses up
 /// the time of those that were connected before, as on a real node (recorded in 41b).
 fn ask_monitors(session: &Session, vms: &BTreeMap<u32, VmStatus>) -> Vec<(u32, Vec<Value>)> {
-    let running = vms
-        .iter()
-        .filter(|(_, vm)| vm["status"] == "running")
-        .map(|(vmid, _)| *vmid);
+    let running = vms.iter().filter(|(_, vm)| vm["status"] == "running").map(|(vmid, _)| *vmid);
     let mut clients = Vec::new();
     for vmid in session.perl_order(running) {
         if let Some(client) = Monitor::new(session, vmid).open_for_status() {
@@ -102,10 +96,7 @@ fn cpus(session: &Session, config: &VmConfig) -> u64 {
 /// The number of logical CPUs of the node.
 pub(crate) fn host_cpus(session: &Session) -> u64 {
     let cpuinfo = session.read("proc/cpuinfo").unwrap_or_default();
-    let count = cpuinfo
-        .lines()
-        .filter(|line| line.starts_with("processor"))
-        .count() as u64;
+    let count = cpuinfo.lines().filter(|line| line.starts_with("processor")).count() as u64;
     count.max(1)
 }
 
@@ -113,19 +104,10 @@ fn from_config(session: &Session, vmid: u32, config: &VmConfig) -> VmStatus {
     let mut vm = VmStatus::new();
     let mut put = |key: &str, value: Value| vm.insert(key.to_owned(), value);
     put("vmid", json!(vmid));
-    put(
-        "name",
-        json!(
-            config
-                .get("name")
-                .map_or_else(|| format!("VM {vmid}"), str::to_owned)
-        ),
-    );
+    put("name", json!(config.get("name").map_or_else(|| format!("VM {vmid}"), str::to_owned)));
     put("cpus", json!(cpus(session, config)));
     put("maxmem", json!(config.memory_mib() * MIB));
-    for zero in [
-        "cpu", "disk", "maxdisk", "mem", "memhost", "netin", "netout", "uptime",
-    ] {
+    for zero in ["cpu", "disk", "maxdisk", "mem", "memhost", "netin", "netout", "uptime"] {
         put(zero, json!(0));
     }
     if let Some(balloon) = config.number("balloon").filter(|balloon| *balloon > 0) {
@@ -155,14 +137,9 @@ fn from_processes(session: &Session, vmid: u32, pid: u32, vm: &mut VmStatus) {
     put("memhost".to_owned(), json!(memhost));
     put("mem".to_owned(), json!(memhost));
     for resource in ["cpu", "io", "memory"] {
-        let text = session
-            .read(format!("{scope}/{resource}.pressure"))
-            .unwrap_or_default();
+        let text = session.read(format!("{scope}/{resource}.pressure")).unwrap_or_default();
         for kind in ["some", "full"] {
-            put(
-                format!("pressure{resource}{kind}"),
-                number(average_of_10_seconds(&text, kind)),
-            );
+            put(format!("pressure{resource}{kind}"), number(average_of_10_seconds(&text, kind)));
         }
     }
     for (key, value) in traffic(session, vmid) {
@@ -172,19 +149,12 @@ fn from_processes(session: &Session, vmid: u32, pid: u32, vm: &mut VmStatus) {
 
 /// A number in Perl's format: whole numbers have no decimal point.
 fn number(value: f64) -> Value {
-    if value.fract() == 0.0 {
-        json!(value as i64)
-    } else {
-        json!(value)
-    }
+    if value.fract() == 0.0 { json!(value as i64) } else { json!(value) }
 }
 
 fn average_of_10_seconds(pressure: &str, kind: &str) -> f64 {
-    let line = pressure
-        .lines()
-        .find_map(|line| line.strip_prefix(kind)?.strip_prefix(" avg10="));
-    line.and_then(|rest| rest.split(' ').next()?.parse().ok())
-        .unwrap_or(0.0)
+    let line = pressure.lines().find_map(|line| line.strip_prefix(kind)?.strip_prefix(" avg10="));
+    line.and_then(|rest| rest.split(' ').next()?.parse().ok()).unwrap_or(0.0)
 }
 
 /// The memory of the node that the VM's processes occupy, without file cache.
@@ -196,23 +166,13 @@ fn host_memory(session: &Session, scope: &str) -> u64 {
         Some(current) => current,
         None => return 0,
     };
-    let stat = session
-        .read(format!("{scope}/memory.stat"))
-        .unwrap_or_default();
-    let file = stat
-        .lines()
-        .find_map(|line| line.strip_prefix("file ")?.parse().ok())
-        .unwrap_or(0);
+    let stat = session.read(format!("{scope}/memory.stat")).unwrap_or_default();
+    let file = stat.lines().find_map(|line| line.strip_prefix("file ")?.parse().ok()).unwrap_or(0);
     current.saturating_sub(file)
 }
 
 fn age(session: &Session, pid: u32) -> Option<u64> {
-    let uptime: f64 = session
-        .read("proc/uptime")?
-        .split(' ')
-        .next()?
-        .parse()
-        .ok()?;
+    let uptime: f64 = session.read("proc/uptime")?.split(' ').next()?.parse().ok()?;
     let stat = session.read(format!("proc/{pid}/stat"))?;
     // The fields are counted after the name in brackets, which can contain any characters. The start time is field 22.
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -229,10 +189,8 @@ fn traffic(session: &Session, vmid: u32) -> Vec<(&'static str, u64)> {
             continue;
         };
         if name.trim().starts_with(&format!("tap{vmid}i")) {
-            let counters: Vec<u64> = counters
-                .split_whitespace()
-                .filter_map(|field| field.parse().ok())
-                .collect();
+            let counters: Vec<u64> =
+                counters.split_whitespace().filter_map(|field| field.parse().ok()).collect();
             netout += counters.first().copied().unwrap_or(0);
             netin += counters.get(8).copied().unwrap_or(0);
         }
@@ -248,9 +206,7 @@ fn from_monitor(answers: Vec<Value>, vm: &mut VmStatus) {
             "query-blockstats" => {
                 let sum = |counter: &str| -> u64 {
                     let disks = answer.as_array().into_iter().flatten();
-                    disks
-                        .filter_map(|disk| disk["stats"][counter].as_u64())
-                        .sum()
+                    disks.filter_map(|disk| disk["stats"][counter].as_u64()).sum()
                 };
                 vm.insert("diskread".to_owned(), json!(sum("rd_bytes")));
                 vm.insert("diskwrite".to_owned(), json!(sum("wr_bytes")));

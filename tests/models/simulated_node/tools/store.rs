@@ -30,11 +30,8 @@ pub(crate) fn system_text(error: &io::Error) -> String {
 /// The VMs whose configuration is on this node, in ascending order.
 pub(crate) fn local_vms(session: &Session) -> Vec<u32> {
     let directory = session.path(format!("etc/pve/nodes/{}/qemu-server", session.node()));
-    let names = fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.file_name());
+    let names =
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let vmid = |name: std::ffi::OsString| name.to_str()?.strip_suffix(".conf")?.parse().ok();
     let mut vms: Vec<u32> = names.filter_map(vmid).collect();
     vms.sort_unstable();
@@ -78,11 +75,8 @@ pub(crate) fn replace(session: &Session, path: &str, text: &str) -> Done<()> {
     };
     let write = || {
         refuse_without_quorum(&real(&temporary))?;
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o640)
-            .open(real(&temporary))?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o640).open(real(&temporary))?;
         file.write_all(text.as_bytes())
     };
     write()
@@ -94,14 +88,8 @@ pub(crate) fn replace(session: &Session, path: &str, text: &str) -> Done<()> {
 }
 
 fn refuse_without_quorum(path: &Path) -> io::Result<()> {
-    let mode = fs::metadata(path.parent().unwrap_or(path))?
-        .permissions()
-        .mode();
-    if mode & 0o222 == 0 {
-        Err(io::Error::from_raw_os_error(nix::libc::EACCES))
-    } else {
-        Ok(())
-    }
+    let mode = fs::metadata(path.parent().unwrap_or(path))?.permissions().mode();
+    if mode & 0o222 == 0 { Err(io::Error::from_raw_os_error(nix::libc::EACCES)) } else { Ok(()) }
 }
 
 /// Whether /etc/pve is writable.
@@ -153,23 +141,16 @@ pub(crate) fn lock_file(session: &Session, name: &str) -> Done<VmLock> {
 ///
 /// The pid file counts only if `/proc/PID/cmdline` contains a `-pidfile` of that VM and the process is not a zombie.
 pub(crate) fn running_pid(session: &Session, vmid: u32) -> Option<u32> {
-    let pid: u32 = session
-        .read(format!("run/qemu-server/{vmid}.pid"))?
-        .trim()
-        .parse()
-        .ok()?;
-    let cmdline = crate::faults::read_plain(session.path(format!("proc/{pid}/cmdline")))
-        .ok()?
-        .into_bytes();
+    let pid: u32 = session.read(format!("run/qemu-server/{vmid}.pid"))?.trim().parse().ok()?;
+    let cmdline =
+        crate::faults::read_plain(session.path(format!("proc/{pid}/cmdline"))).ok()?.into_bytes();
     let words: Vec<&[u8]> = cmdline.split(|byte| *byte == 0).collect();
     let expected = format!("run/qemu-server/{vmid}.pid");
     let ours = words
         .windows(2)
         .any(|pair| pair[0] == b"-pidfile" && pair[1].ends_with(expected.as_bytes()));
     let state = session.read(format!("proc/{pid}/stat"))?;
-    let zombie = state
-        .rsplit_once(')')
-        .is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'));
+    let zombie = state.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'));
     (ours && !zombie).then_some(pid)
 }
 

@@ -78,10 +78,7 @@ impl Update {
         };
         for option in schema::split_list(revert) {
             if schema::rule(option).is_none() {
-                return Err(Failure::parameter(
-                    "revert",
-                    format!("unknown option '{option}'"),
-                ));
+                return Err(Failure::parameter("revert", format!("unknown option '{option}'")));
             }
             if self.set.contains_key(option) {
                 return clash("delete", "", "revert", option);
@@ -97,10 +94,7 @@ impl Update {
                 return clash("revert", "delete ", "revert", option);
             }
             if schema::rule(option).is_none() {
-                return Err(Failure::parameter(
-                    "delete",
-                    format!("unknown option '{option}'"),
-                ));
+                return Err(Failure::parameter("delete", format!("unknown option '{option}'")));
             }
             self.delete.push(option.to_owned());
         }
@@ -114,14 +108,8 @@ impl Update {
 
     fn load_and_check(&mut self, session: &Session, locked: bool) -> Done<()> {
         let (config, present) = store::load(session, self.vmid)?;
-        if self
-            .digest
-            .as_ref()
-            .is_some_and(|digest| *digest != present)
-        {
-            return Err(Failure::died(
-                "checksum mismatch (file change by other user?)",
-            ));
+        if self.digest.as_ref().is_some_and(|digest| *digest != present) {
+            return Err(Failure::died("checksum mismatch (file change by other user?)"));
         }
         if !self.skiplock {
             check_config_lock(&config)?;
@@ -147,13 +135,9 @@ impl Update {
         let memory = new_memory
             .or_else(|| config.pending.get("memory"))
             .or_else(|| config.active.get("memory"));
-        let memory = memory
-            .and_then(|value| schema::current_memory(value))
-            .unwrap_or(512);
+        let memory = memory.and_then(|value| schema::current_memory(value)).unwrap_or(512);
         let pending_balloon = config.pending.get("balloon").filter(truthy);
-        let balloon = new_balloon
-            .or(pending_balloon)
-            .or_else(|| config.active.get("balloon"));
+        let balloon = new_balloon.or(pending_balloon).or_else(|| config.active.get("balloon"));
         let balloon: u64 = balloon.and_then(|value| value.parse().ok()).unwrap_or(0);
         if balloon > memory {
             return Err(Failure::died(
@@ -220,11 +204,7 @@ impl Update {
             if config.pending.get(option) == Some(value) {
                 continue;
             }
-            let value = if option == "tags" {
-                unique_tags(session, value)
-            } else {
-                value.clone()
-            };
+            let value = if option == "tags" { unique_tags(session, value) } else { value.clone() };
             config.pending.insert(option.clone(), value);
             config.forget_pending_delete(option);
             store::write(session, self.vmid, &config)?;
@@ -235,11 +215,7 @@ impl Update {
 
 fn log_line(vmid: u32, options: &BTreeMap<String, String>) -> String {
     let words = options.iter().map(|(name, value)| {
-        let value = if name == "cipassword" {
-            "<hidden>"
-        } else {
-            value
-        };
+        let value = if name == "cipassword" { "<hidden>" } else { value };
         format!("-{name} {value}")
     });
     format!("update VM {vmid}: {}", words.collect::<Vec<_>>().join(" "))
@@ -248,18 +224,12 @@ fn log_line(vmid: u32, options: &BTreeMap<String, String>) -> String {
 /// The tags without duplicates, sorted and in lower case, unless `tag-style` of the datacenter says otherwise.
 pub(crate) fn unique_tags(session: &Session, tags: &str) -> String {
     let datacenter = session.read("etc/pve/datacenter.cfg").unwrap_or_default();
-    let style = datacenter
-        .lines()
-        .find_map(|line| line.strip_prefix("tag-style:"));
+    let style = datacenter.lines().find_map(|line| line.strip_prefix("tag-style:"));
     let has =
         |word: &str| style.is_some_and(|style| style.split(',').any(|part| part.trim() == word));
     let mut unique: Vec<String> = Vec::new();
     for tag in schema::split_list(tags) {
-        let tag = if has("case-sensitive=1") {
-            tag.to_owned()
-        } else {
-            tag.to_lowercase()
-        };
+        let tag = if has("case-sensitive=1") { tag.to_owned() } else { tag.to_lowercase() };
         if !unique.contains(&tag) {
             unique.push(tag);
         }

@@ -39,30 +39,15 @@ pub(crate) struct KeyRule {
 }
 
 const fn plain(kind: Kind) -> KeyRule {
-    KeyRule {
-        kind,
-        minimum: None,
-        maximum: None,
-        format: Format::Any,
-    }
+    KeyRule { kind, minimum: None, maximum: None, format: Format::Any }
 }
 
 const fn within(kind: Kind, minimum: i64, maximum: Option<i64>) -> KeyRule {
-    KeyRule {
-        kind,
-        minimum: Some(minimum),
-        maximum,
-        format: Format::Any,
-    }
+    KeyRule { kind, minimum: Some(minimum), maximum, format: Format::Any }
 }
 
 const fn text(format: Format) -> KeyRule {
-    KeyRule {
-        kind: Kind::Text,
-        minimum: None,
-        maximum: None,
-        format,
-    }
+    KeyRule { kind: Kind::Text, minimum: None, maximum: None, format }
 }
 
 const LOCKS: &[&str] = &[
@@ -99,10 +84,7 @@ const KEYS: &[(&str, KeyRule)] = &[
     ("cdrom", plain(Kind::Text)),
     ("cicustom", plain(Kind::Text)),
     ("cipassword", plain(Kind::Text)),
-    (
-        "citype",
-        text(Format::Choice(&["configdrive2", "nocloud", "opennebula"])),
-    ),
+    ("citype", text(Format::Choice(&["configdrive2", "nocloud", "opennebula"]))),
     ("ciupgrade", plain(Kind::Boolean)),
     ("ciuser", plain(Kind::Text)),
     ("cores", within(Kind::Integer, 1, None)),
@@ -190,9 +172,7 @@ pub(crate) fn rule(key: &str) -> Option<KeyRule> {
     let digits = &key[stem.len()..];
     let canonical = digits == "0" || !digits.starts_with('0');
     let index: u32 = digits.parse().ok()?;
-    let known = DEVICES
-        .iter()
-        .any(|(name, count)| *name == stem && index < *count);
+    let known = DEVICES.iter().any(|(name, count)| *name == stem && index < *count);
     (canonical && known).then(|| plain(Kind::Text))
 }
 
@@ -201,10 +181,7 @@ pub(crate) fn names() -> Vec<String> {
     let devices = DEVICES
         .iter()
         .flat_map(|(name, count)| (0..*count).map(move |index| format!("{name}{index}")));
-    KEYS.iter()
-        .map(|(name, _)| (*name).to_owned())
-        .chain(devices)
-        .collect()
+    KEYS.iter().map(|(name, _)| (*name).to_owned()).chain(devices).collect()
 }
 
 /// Parses a boolean as Proxmox VE does, in a file and on a command line.
@@ -238,12 +215,7 @@ pub(crate) fn store_form(key: &str, value: &str) -> Result<String, String> {
         },
         Kind::Integer if is_digits(value) => {
             let significant = value.trim_start_matches('0');
-            Ok(if significant.is_empty() {
-                "0"
-            } else {
-                significant
-            }
-            .to_owned())
+            Ok(if significant.is_empty() { "0" } else { significant }.to_owned())
         }
         Kind::Integer => mismatch("integer"),
         Kind::Number if is_decimal(value) => Ok(value.to_owned()),
@@ -257,21 +229,16 @@ pub(crate) fn store_form(key: &str, value: &str) -> Result<String, String> {
 }
 
 fn unquoted(value: &str) -> &str {
-    value
-        .strip_prefix('"')
-        .and_then(|rest| rest.strip_suffix('"'))
-        .unwrap_or(value)
+    value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value)
 }
 
 /// Checks a value on the command line with the schema of Proxmox VE. The message is the text after `<key>: `.
 pub(crate) fn check_argument(key: &str, value: &str) -> Result<(), String> {
     let Some(rule) = rule(key) else { return Ok(()) };
     let number = match rule.kind {
-        Kind::Integer => value
-            .parse::<i64>()
-            .ok()
-            .filter(|_| !value.starts_with('+'))
-            .map(|n| n as f64),
+        Kind::Integer => {
+            value.parse::<i64>().ok().filter(|_| !value.starts_with('+')).map(|n| n as f64)
+        }
         Kind::Number => value.parse::<f64>().ok().filter(|n| n.is_finite()),
         Kind::Boolean | Kind::Text => None,
     };
@@ -303,9 +270,9 @@ fn check_format(key: &str, value: &str, format: Format) -> Result<(), String> {
             "value '{value}' does not have a value in the enumeration '{}'",
             choices.join(", ")
         )),
-        Format::HotplugFeatures => hotplug_features(value)
-            .map(|_| ())
-            .map_err(|why| format!("invalid format - {why}\n")),
+        Format::HotplugFeatures => {
+            hotplug_features(value).map(|_| ()).map_err(|why| format!("invalid format - {why}\n"))
+        }
         Format::Memory => match current_memory(value) {
             Some(mib) if mib >= 16 => Ok(()),
             Some(_) => Err(format!(
@@ -332,10 +299,7 @@ fn check_format(key: &str, value: &str, format: Format) -> Result<(), String> {
 
 fn is_tag(tag: &str) -> bool {
     let first = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    tag.starts_with(first)
-        && tag
-            .chars()
-            .all(|c| first(c) || matches!(c, '-' | '+' | '.'))
+    tag.starts_with(first) && tag.chars().all(|c| first(c) || matches!(c, '-' | '+' | '.'))
 }
 
 fn is_dns_label(label: &str) -> bool {
@@ -353,11 +317,7 @@ pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
 ///
 /// `1` means the default, which contains neither CPU nor memory.
 pub(crate) fn hotplug_features(value: &str) -> Result<Vec<&str>, String> {
-    let value = if value == "1" {
-        "network,disk,usb"
-    } else {
-        value
-    };
+    let value = if value == "1" { "network,disk,usb" } else { value };
     if value == "0" {
         return Ok(Vec::new());
     }
@@ -372,9 +332,8 @@ pub(crate) fn hotplug_features(value: &str) -> Result<Vec<&str>, String> {
 /// The size in MiB in a value of `memory`: `4096` or `current=4096`.
 pub(crate) fn current_memory(value: &str) -> Option<u64> {
     let parts = value.split(',').filter(|part| !part.trim().is_empty());
-    let sizes: Vec<&str> = parts
-        .map(|part| part.strip_prefix("current=").unwrap_or(part))
-        .collect();
+    let sizes: Vec<&str> =
+        parts.map(|part| part.strip_prefix("current=").unwrap_or(part)).collect();
     match sizes.as_slice() {
         [size] if is_digits(size) => size.parse().ok(),
         _ => None,

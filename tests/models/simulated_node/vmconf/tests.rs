@@ -2,11 +2,7 @@ use super::*;
 
 fn parsed(text: &str) -> VmConfig {
     let (config, warnings) = VmConfig::parse(101, text);
-    assert_eq!(
-        warnings,
-        Vec::<String>::new(),
-        "unexpected warnings for {text:?}"
-    );
+    assert_eq!(warnings, Vec::<String>::new(), "unexpected warnings for {text:?}");
     config
 }
 
@@ -21,10 +17,7 @@ fn a_file_in_pves_own_form_is_written_back_unchanged() {
 #[test]
 fn keys_are_sorted_and_values_brought_into_pves_form() {
     let config = parsed("vcpus: 02\nonboot: Yes\ncores:4  \ncpulimit: 0.50\n");
-    assert_eq!(
-        config.to_string(),
-        "cores: 4\ncpulimit: 0.50\nonboot: 1\nvcpus: 2\n"
-    );
+    assert_eq!(config.to_string(), "cores: 4\ncpulimit: 0.50\nonboot: 1\nvcpus: 2\n");
 }
 
 #[test]
@@ -35,10 +28,8 @@ fn a_value_of_blanks_only_is_one_blank() {
 
 #[test]
 fn unknown_keys_and_broken_values_are_dropped_with_a_warning() {
-    let (config, warnings) = VmConfig::parse(
-        101,
-        "colour: red\ncores: many\nvcpus 2\ndelete: x\nnuma: 1\n",
-    );
+    let (config, warnings) =
+        VmConfig::parse(101, "colour: red\ncores: many\nvcpus 2\ndelete: x\nnuma: 1\n");
     assert_eq!(config.to_string(), "numa: 1\n");
     assert_eq!(
         warnings,
@@ -68,11 +59,8 @@ fn the_default_view_of_a_configuration_includes_pending_values() {
     let config = parsed(
         "balloon: 0\ncores: 4\nname: web\nvcpus: 2\n[PENDING]\ncores: 8\ndelete: balloon,vcpus\n",
     );
-    let shown: Vec<String> = config
-        .with_pending()
-        .iter()
-        .map(|(k, v)| format!("{k}={v}"))
-        .collect();
+    let shown: Vec<String> =
+        config.with_pending().iter().map(|(k, v)| format!("{k}={v}")).collect();
     assert_eq!(shown, ["balloon=0", "cores=8", "name=web"]);
 }
 
@@ -80,20 +68,14 @@ fn the_default_view_of_a_configuration_includes_pending_values() {
 fn pending_entries_that_change_nothing_go_away() {
     let mut config = parsed("cores: 4\n[PENDING]\ncores: 4\nvcpus: 2\ndelete: balloon\n");
     assert!(config.cleanup_pending());
-    assert_eq!(
-        config.pending,
-        Keys::from([("vcpus".to_owned(), "2".to_owned())])
-    );
+    assert_eq!(config.pending, Keys::from([("vcpus".to_owned(), "2".to_owned())]));
     assert!(!config.cleanup_pending());
 }
 
 #[test]
 fn smp_becomes_sockets_and_takes_cores_along() {
     assert_eq!(parsed("cores: 4\nsmp: 2\n").to_string(), "sockets: 2\n");
-    assert_eq!(
-        parsed("cores: 4\nsmp: 2\nsockets: 3\n").to_string(),
-        "cores: 4\nsockets: 3\n"
-    );
+    assert_eq!(parsed("cores: 4\nsmp: 2\nsockets: 3\n").to_string(), "cores: 4\nsockets: 3\n");
 }
 
 #[test]
@@ -113,15 +95,7 @@ fn memory_may_be_bare_or_named() {
 
 #[test]
 fn device_keys_have_numbers_within_their_range() {
-    for known in [
-        "net0",
-        "net31",
-        "scsi30",
-        "numa7",
-        "virtiofs9",
-        "efidisk0",
-        "allow-ksm",
-    ] {
+    for known in ["net0", "net31", "scsi30", "numa7", "virtiofs9", "efidisk0", "allow-ksm"] {
         assert!(schema::rule(known).is_some(), "{known}");
     }
     for unknown in ["net32", "net00", "net", "efidisk1", "numa8", "vcpus1", ""] {
@@ -132,9 +106,6 @@ fn device_keys_have_numbers_within_their_range() {
 #[test]
 fn a_description_survives_a_round_trip_with_any_character() {
     let mut config = VmConfig::default();
-    config.active.insert(
-        "description".to_owned(),
-        "100 % größer: ja\n\tEnde".to_owned(),
-    );
+    config.active.insert("description".to_owned(), "100 % größer: ja\n\tEnde".to_owned());
     assert_eq!(parsed(&config.to_string()), config);
 }

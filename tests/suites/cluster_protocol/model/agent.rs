@@ -54,12 +54,7 @@ impl AgentState {
     fn new(member: Member, learned: Learned, notes: Vec<AppliedChange>) -> Arc<Self> {
         let mut digest = Digest(0xcbf2_9ce4_8422_2325);
         write!(digest, "{member:?}{learned:?}{notes:?}").unwrap();
-        Arc::new(Self {
-            member,
-            learned,
-            notes,
-            digest: digest.0,
-        })
+        Arc::new(Self { member, learned, notes, digest: digest.0 })
     }
 
     /// An agent that starts with the state on its node's disk.
@@ -153,18 +148,10 @@ impl ObservedState {
     fn readings(&self, node: usize) -> Readings {
         let now = time(self.at);
         // Always a little above the threshold: the VM wants one vCPU more.
-        let guest = self.running.map(|vcpus| Running {
-            vcpus,
-            uses: f64::from(vcpus) * 0.85,
-        });
+        let guest = self.running.map(|vcpus| Running { vcpus, uses: f64::from(vcpus) * 0.85 });
         let config = VmConfig::parse(&self.tree.config());
         let seen = view(guest, vm(), &name(self.tree.home), &config, now);
-        readings(
-            &name(node),
-            self.writable,
-            BTreeMap::from([(vm(), seen)]),
-            now,
-        )
+        readings(&name(node), self.writable, BTreeMap::from([(vm(), seen)]), now)
     }
 }
 
@@ -181,10 +168,7 @@ impl Phase {
     /// Whether the agent is in an operation that takes less than a step of time: a round or a last check, each of which
     /// gives up after seconds, or the call of `qm` that follows a check.
     pub(crate) fn is_quick(&self) -> bool {
-        matches!(
-            self,
-            Self::Round { .. } | Self::Looking { .. } | Self::Calling { .. }
-        )
+        matches!(self, Self::Round { .. } | Self::Looking { .. } | Self::Calling { .. })
     }
 
     /// Takes one step, unless the next step belongs to `qm`.
@@ -194,11 +178,7 @@ impl Phase {
                 let sight = ObservedState::new(around);
                 round(mind, sight, Vec::new(), around)
             }
-            Self::Round {
-                mind,
-                sight,
-                answers,
-            } => round(mind, sight, answers, around),
+            Self::Round { mind, sight, answers } => round(mind, sight, answers, around),
             Self::Decided { mind, from, to, .. } if around.mutation == Mutation::SkipsLastCheck => {
                 let blame = blame(around);
                 (Self::Calling { mind, from, to }, blame)
@@ -207,20 +187,12 @@ impl Phase {
                 let blame = blame(around);
                 check_last(mind, (from, to), blame, Vec::new(), around)
             }
-            Self::Looking {
-                mind,
-                from,
-                to,
-                blame,
-                answers,
-            } => check_last(mind, (from, to), blame, answers, around),
-            Self::Called {
-                mind,
-                from,
-                to,
-                moved,
-                at,
-            } => (learn(&mind, (from, to), moved, at), None),
+            Self::Looking { mind, from, to, blame, answers } => {
+                check_last(mind, (from, to), blame, answers, around)
+            }
+            Self::Called { mind, from, to, moved, at } => {
+                (learn(&mind, (from, to), moved, at), None)
+            }
             Self::Off | Self::Calling { .. } => (self, None),
         }
     }
@@ -258,20 +230,9 @@ fn round(
     };
     let hand = ModelFiles::new(around.shared, node, answers, mutation);
     let found = member.round(&hand, round);
-    let Stepped {
-        answers,
-        waits,
-        broken,
-    } = hand.end();
+    let Stepped { answers, waits, broken } = hand.end();
     if waits {
-        return (
-            Phase::Round {
-                mind,
-                sight,
-                answers,
-            },
-            broken,
-        );
+        return (Phase::Round { mind, sight, answers }, broken);
     }
     let mut learned = mind.learned.clone();
     let at = sight.at;
@@ -313,30 +274,11 @@ fn check_last(
     let options = [("vcpus", to.to_string())];
     let cleared = authorize(&hand, &name(node), vm(), time(now))
         .and_then(|_| record_intent(&hand, &name(node), vm(), &options, time(now)));
-    let Stepped {
-        answers,
-        waits,
-        broken,
-    } = hand.end();
+    let Stepped { answers, waits, broken } = hand.end();
     match cleared {
-        _ if waits => (
-            Phase::Looking {
-                mind,
-                from,
-                to,
-                blame,
-                answers,
-            },
-            broken,
-        ),
+        _ if waits => (Phase::Looking { mind, from, to, blame, answers }, broken),
         Ok(_) => (Phase::Calling { mind, from, to }, broken.or(blame)),
-        Err(_) => (
-            Phase::Idle {
-                mind,
-                ticked: Some(now),
-            },
-            broken,
-        ),
+        Err(_) => (Phase::Idle { mind, ticked: Some(now) }, broken),
     }
 }
 
@@ -351,27 +293,15 @@ fn learn(mind: &AgentState, (from, to): (u32, u32), moved: bool, at: u8) -> Phas
         to,
         reason: vm_autoscale_model::Reason::Fits,
     };
-    let outcome = if moved {
-        Outcome::Applied
-    } else {
-        Outcome::Skipped("refused".to_owned().into())
-    };
+    let outcome =
+        if moved { Outcome::Applied } else { Outcome::Skipped("refused".to_owned().into()) };
     let now = Reading::known(to, time(at), Source::Qemu);
-    let done = ChangeResult {
-        change,
-        outcome,
-        now,
-        at: time(at),
-        took: Duration::from_secs(1),
-    };
+    let done = ChangeResult { change, outcome, now, at: time(at), took: Duration::from_secs(1) };
     let (mut learned, mut notes) = (mind.learned.clone(), mind.notes.clone());
     learned.record_outcome(&done);
     if moved {
         let learned = learned.vm_state(vm()).and_then(VmLearned::packed);
         notes.push(AppliedChange { done, learned });
     }
-    Phase::Idle {
-        mind: AgentState::new(mind.member.clone(), learned, notes),
-        ticked: Some(at),
-    }
+    Phase::Idle { mind: AgentState::new(mind.member.clone(), learned, notes), ticked: Some(at) }
 }

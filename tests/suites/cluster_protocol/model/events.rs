@@ -19,14 +19,7 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) const fn with_time(time: u8) -> Self {
-        Self {
-            time,
-            moves: 0,
-            crashes: 0,
-            cuts: 0,
-            deaths: 0,
-            late: 0,
-        }
+        Self { time, moves: 0, crashes: 0, cuts: 0, deaths: 0, late: 0 }
     }
 }
 

@@ -88,42 +88,18 @@ struct Scenario {
     at_most: Option<usize>,
 }
 
-const MIGRATION: Scenario = Scenario {
-    budget: Budget {
-        moves: 1,
-        ..Budget::with_time(2)
-    },
-    at_most: None,
-};
-const PARTITION: Scenario = Scenario {
-    budget: Budget {
-        cuts: 1,
-        crashes: 1,
-        ..Budget::with_time(1)
-    },
-    at_most: None,
-};
-const FAILOVER: Scenario = Scenario {
-    budget: Budget {
-        deaths: 1,
-        ..Budget::with_time(2)
-    },
-    at_most: None,
-};
+const MIGRATION: Scenario =
+    Scenario { budget: Budget { moves: 1, ..Budget::with_time(2) }, at_most: None };
+const PARTITION: Scenario =
+    Scenario { budget: Budget { cuts: 1, crashes: 1, ..Budget::with_time(1) }, at_most: None };
+const FAILOVER: Scenario =
+    Scenario { budget: Budget { deaths: 1, ..Budget::with_time(2) }, at_most: None };
 const CRASH: Scenario = Scenario {
-    budget: Budget {
-        moves: 1,
-        crashes: 1,
-        ..Budget::with_time(1)
-    },
+    budget: Budget { moves: 1, crashes: 1, ..Budget::with_time(1) },
     at_most: Some(40_000),
 };
 const LATE_WRITE: Scenario = Scenario {
-    budget: Budget {
-        moves: 1,
-        late: 1,
-        ..Budget::with_time(1)
-    },
+    budget: Budget { moves: 1, late: 1, ..Budget::with_time(1) },
     at_most: Some(40_000),
 };
 
@@ -144,14 +120,9 @@ fn walk(name: &str, scenario: &Scenario) -> bool {
         began.elapsed().as_secs_f64()
     );
     let found = checker.discoveries();
-    let broken = found
-        .iter()
-        .find(|(_, path)| path.last_state().broken.is_some());
+    let broken = found.iter().find(|(_, path)| path.last_state().broken.is_some());
     if let Some((rule, path)) = broken {
-        panic!(
-            "{name}: {rule}: not after {:?}",
-            path.clone().into_actions()
-        );
+        panic!("{name}: {rule}: not after {:?}", path.clone().into_actions());
     }
     found.contains_key(state::BOTH)
 }
@@ -159,10 +130,7 @@ fn walk(name: &str, scenario: &Scenario) -> bool {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_migration_at_any_instant_breaks_no_rule() {
-    assert!(
-        walk("migration", &MIGRATION),
-        "both agents act, or nothing was shown"
-    );
+    assert!(walk("migration", &MIGRATION), "both agents act, or nothing was shown");
 }
 
 #[test]
@@ -174,10 +142,7 @@ fn a_partition_and_a_crash_at_any_instant_break_no_rule() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_failover_at_any_instant_breaks_no_rule() {
-    assert!(
-        walk("failover", &FAILOVER),
-        "both agents act, or nothing was shown"
-    );
+    assert!(walk("failover", &FAILOVER), "both agents act, or nothing was shown");
 }
 
 #[test]
@@ -193,13 +158,7 @@ fn a_write_that_hangs_and_lands_after_the_vm_has_moved_breaks_no_rule() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn every_fault_of_the_protocol_has_a_counter_example() {
-    let short = Scenario {
-        budget: Budget {
-            moves: 1,
-            ..Budget::with_time(1)
-        },
-        at_most: None,
-    };
+    let short = Scenario { budget: Budget { moves: 1, ..Budget::with_time(1) }, at_most: None };
     let table = [
         (Mutation::SkipsLastCheck, &PARTITION, Broken::WithoutQuorum),
         (Mutation::IgnoresLock, &short, Broken::UnderLock),

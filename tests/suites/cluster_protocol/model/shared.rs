@@ -55,12 +55,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(is_safe: bool) -> Self {
-        let tree = Tree {
-            home: 0,
-            locked: false,
-            vcpus: 1,
-            facts: None,
-        };
+        let tree = Tree { home: 0, locked: false, vcpus: 1, facts: None };
         Self {
             states: vec![tree],
             seen: [0; NODES],
@@ -222,28 +217,13 @@ impl<'s> ModelFiles<'s> {
         answers: Vec<FileResult>,
         mutation: Mutation,
     ) -> Self {
-        let now = Now {
-            shared,
-            answers,
-            given: 0,
-            acted: false,
-            waits: false,
-            broken: None,
-        };
-        Self {
-            node,
-            mutation,
-            now: RefCell::new(now),
-        }
+        let now = Now { shared, answers, given: 0, acted: false, waits: false, broken: None };
+        Self { node, mutation, now: RefCell::new(now) }
     }
 
     pub(crate) fn end(self) -> Stepped {
         let now = self.now.into_inner();
-        Stepped {
-            answers: now.answers,
-            waits: now.waits,
-            broken: now.broken,
-        }
+        Stepped { answers: now.answers, waits: now.waits, broken: now.broken }
     }
 
     fn step(&self, act: impl FnOnce(&mut Now<'_>) -> FileResult) -> Result<FileResult, FilesError> {
@@ -298,10 +278,9 @@ impl SharedFiles for ModelFiles<'_> {
     fn read(&self, path: &str) -> Result<Option<String>, FilesError> {
         match path {
             ".vmlist" => Ok(Some("{\"version\": 1}".to_owned())),
-            "vm-autoscale/sweep.json" => Ok(Some(format!(
-                "{{\"at\":\"{}\",\"by\":\"pve1\"}}",
-                super::time(0)
-            ))),
+            "vm-autoscale/sweep.json" => {
+                Ok(Some(format!("{{\"at\":\"{}\",\"by\":\"pve1\"}}", super::time(0))))
+            }
             _ if path == facts_path(vm()) => {
                 let answer = self.step(|now| {
                     let there = now.shared.view(self.node).facts.as_deref();

@@ -60,25 +60,15 @@ impl Ownership {
         let cool = Duration::from_secs(u64::from(COOL) * STEP_S);
         for profile in settings.profiles.values_mut() {
             profile.policy = PolicyKind::Threshold;
-            profile.cooldown = Cooldown {
-                up: cool,
-                down: cool,
-            };
+            profile.cooldown = Cooldown { up: cool, down: cool };
             profile.cpu.method = CpuMethod::Vcpus;
             profile.memory.method = MemoryMethod::Off;
         }
-        Self {
-            budget,
-            mutation,
-            settings,
-        }
+        Self { budget, mutation, settings }
     }
 
     fn agent_steps(&self, state: &mut State, node: usize) {
-        let running = state
-            .qemu
-            .filter(|(on, _)| *on == node)
-            .map(|(_, vcpus)| vcpus);
+        let running = state.qemu.filter(|(on, _)| *on == node).map(|(_, vcpus)| vcpus);
         let mut around = StepContext {
             node,
             now: state.now,
@@ -120,13 +110,7 @@ impl State {
             self.changed(node);
         }
         let at = self.now;
-        self.agents[node] = Phase::Called {
-            mind,
-            from,
-            to,
-            moved,
-            at,
-        };
+        self.agents[node] = Phase::Called { mind, from, to, moved, at };
     }
 
     fn changed(&mut self, by: usize) {

@@ -19,22 +19,13 @@ use vm_autoscale_model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind, Resourc
 
 const ADAPTIVE: Contestant = Contestant::Ours(PolicyKind::Adaptive);
 
-const METHODS: Methods = Methods {
-    kind: GuestKind::Qemu,
-    cpu: CpuMethod::Vcpus,
-    memory: MemoryMethod::Dimm,
-};
+const METHODS: Methods =
+    Methods { kind: GuestKind::Qemu, cpu: CpuMethod::Vcpus, memory: MemoryMethod::Dimm };
 
-const BALLOON: Methods = Methods {
-    memory: MemoryMethod::Balloon,
-    ..METHODS
-};
+const BALLOON: Methods = Methods { memory: MemoryMethod::Balloon, ..METHODS };
 
-const CONTAINER: Methods = Methods {
-    kind: GuestKind::Lxc,
-    cpu: CpuMethod::Cpulimit,
-    memory: MemoryMethod::Auto,
-};
+const CONTAINER: Methods =
+    Methods { kind: GuestKind::Lxc, cpu: CpuMethod::Cpulimit, memory: MemoryMethod::Auto };
 
 /// The races of each set, by its name.
 fn sets(methods: Methods) -> Vec<(String, Vec<Race>)> {
@@ -42,10 +33,7 @@ fn sets(methods: Methods) -> Vec<(String, Vec<Race>)> {
         .unwrap()
         .into_iter()
         .map(|set| {
-            let races = set
-                .traces
-                .iter()
-                .flat_map(|trace| Race::from_trace(trace, methods));
+            let races = set.traces.iter().flat_map(|trace| Race::from_trace(trace, methods));
             (set.name, races.collect::<Vec<_>>())
         })
         .collect();
@@ -62,20 +50,12 @@ fn no_contestant_is_cheaper_than_the_clairvoyant() {
     for race in races {
         let prices = prices.of_resource(race.resource);
         let cost = |contestant| {
-            prices.cost(&Bill::new(
-                race.resource,
-                &race.demand,
-                &race.run(contestant, prices),
-            ))
+            prices.cost(&Bill::new(race.resource, &race.demand, &race.run(contestant, prices)))
         };
         let least = cost(Contestant::Clairvoyant);
         for contestant in Contestant::ALL {
             let cost = cost(contestant);
-            assert!(
-                cost >= least - 1e-9,
-                "{}: {cost} of {least}",
-                contestant.name()
-            );
+            assert!(cost >= least - 1e-9, "{}: {cost} of {least}", contestant.name());
         }
     }
 }
@@ -88,30 +68,20 @@ fn a_calm_vm_that_becomes_busy_is_answered_within_three_seconds() {
         (GuestKind::Qemu, CpuMethod::Cpulimit),
         (GuestKind::Lxc, CpuMethod::Cpulimit),
     ] {
-        let methods = Methods {
-            kind,
-            cpu,
-            ..METHODS
-        };
+        let methods = Methods { kind, cpu, ..METHODS };
         let reaction = reaction(ADAPTIVE, methods, PriceList::default().cpu);
         let p95 = |sorted| percentile(sorted, 0.95).unwrap();
         let decision = p95(&reaction.decision);
         assert!(decision <= 3.0, "{cpu:?}: {decision} s");
         let (live, changes) = (p95(&reaction.all_live), p95(&reaction.changes));
-        assert!(
-            live <= 6.0 && changes <= 2.0,
-            "{cpu:?}: {live} s, {changes} changes"
-        );
+        assert!(live <= 6.0 && changes <= 2.0, "{cpu:?}: {live} s, {changes} changes");
     }
 }
 
 /// Each burst wants eight cores for 15 or 60 s, after ten calm minutes and more.
 #[test]
 fn a_cpu_limit_follows_every_burst_within_six_seconds() {
-    let methods = Methods {
-        cpu: CpuMethod::Cpulimit,
-        ..METHODS
-    };
+    let methods = Methods { cpu: CpuMethod::Cpulimit, ..METHODS };
     for burst_ms in [15_000, 60_000] {
         let onsets = (1..=20).map(|n| n * n * 600_370);
         let bursts = (onsets.clone()).flat_map(|at| [(at, 8.0), (at + burst_ms, 1.0)]);
@@ -130,18 +100,13 @@ fn a_cpu_limit_follows_every_burst_within_six_seconds() {
 /// and one rise is short for more than 0.1 % of the time.
 fn days_and_weeks(methods: Methods) -> Vec<Race> {
     let sets = sets(methods).into_iter();
-    sets.filter(|(name, _)| name != "cluster-1s")
-        .flat_map(|(_, races)| races)
-        .collect()
+    sets.filter(|(name, _)| name != "cluster-1s").flat_map(|(_, races)| races).collect()
 }
 
 #[test]
 #[ignore = "needs the public traces: see docs/dev/benchmarks.md"]
 fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
-    let by_cpu_limit = Methods {
-        cpu: CpuMethod::Cpulimit,
-        ..METHODS
-    };
+    let by_cpu_limit = Methods { cpu: CpuMethod::Cpulimit, ..METHODS };
     for methods in [METHODS, by_cpu_limit, CONTAINER] {
         let score = scores::cpu(&days_and_weeks(methods), ADAPTIVE, &PriceList::default()).unwrap();
         let is_met = score.vms_rarely_cpu_bound >= 0.9
@@ -177,12 +142,7 @@ fn memory_costs_little_more_than_with_knowledge_of_the_future() {
 /// Three days of each generated load. They need no download, so their goals hold on every machine.
 fn generated(methods: Methods) -> Vec<Race> {
     let races = |shape: Shape| {
-        let load = Load {
-            shape,
-            seed: 1,
-            cores: 8.0,
-            memory_mib: 16384.0,
-        };
+        let load = Load { shape, seed: 1, cores: 8.0, memory_mib: 16384.0 };
         let trace = Trace::parse(&format!("{shape:?}"), &load.trace(3 * DAY)).unwrap();
         Race::from_trace(&trace, methods)
     };
@@ -209,9 +169,7 @@ fn generated_loads_get_their_cpu_and_memory_with_few_changes_and_little_excess()
 }
 
 fn memory_score(methods: Methods, is_wanted: fn(&str) -> bool) -> scores::MemoryScore {
-    let sets = sets(methods)
-        .into_iter()
-        .filter(|(name, _)| is_wanted(name));
+    let sets = sets(methods).into_iter().filter(|(name, _)| is_wanted(name));
     let races: Vec<Race> = sets.flat_map(|(_, races)| races).collect();
     scores::memory(&races, ADAPTIVE, &PriceList::default()).unwrap()
 }
@@ -220,10 +178,9 @@ fn memory_score(methods: Methods, is_wanted: fn(&str) -> bool) -> scores::Memory
 fn a_longer_patience_delays_the_shrink_of_each_resource() {
     const HOUR_MS: i64 = 3_600_000;
     // After the peak, two cores or two GiB are unused.
-    for (resource, peak, calm, max) in [
-        (Resource::Cpu, 3.0, 1.5, 8.0),
-        (Resource::Memory, 3072.0, 1024.0, 8192.0),
-    ] {
+    for (resource, peak, calm, max) in
+        [(Resource::Cpu, 3.0, 1.5, 8.0), (Resource::Memory, 3072.0, 1024.0, 8192.0)]
+    {
         let points = [(0, peak), (HOUR_MS, calm)];
         let demand = Demand::new(&points, Duration::from_hours(12)).unwrap();
         let race = Race::new(resource, demand, max, METHODS);

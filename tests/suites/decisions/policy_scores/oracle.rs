@@ -10,11 +10,7 @@ use vm_autoscale_model::Resource;
 use crate::lab::oracle::oracle;
 use crate::lab::prices::{PriceList, Prices};
 
-const GRID: Grid = Grid {
-    min: 1.0,
-    max: 3.0,
-    grain: 1.0,
-};
+const GRID: Grid = Grid { min: 1.0, max: 3.0, grain: 1.0 };
 
 fn minutes(values: &[f64]) -> Demand {
     let points: Vec<_> = (0..).step_by(60_000).zip(values.iter().copied()).collect();
@@ -62,8 +58,5 @@ fn a_burst_that_costs_less_than_two_changes_is_borne() {
     let short = minutes(&[1.0, 1.0, 1.1, 1.0, 1.0]);
     assert_eq!(size_history(short), [(0, 1.0)]);
     let long = minutes(&[1.0, 1.0, 2.5, 1.0, 1.0, 1.0, 1.0]);
-    assert_eq!(
-        size_history(long),
-        [(0, 1.0), (120_000, 3.0), (180_000, 1.0)]
-    );
+    assert_eq!(size_history(long), [(0, 1.0), (120_000, 3.0), (180_000, 1.0)]);
 }

@@ -19,12 +19,7 @@ fn setup(resource: Resource) -> Setup {
         Resource::Cpu => Grid::whole_steps(resource, 8.0),
         Resource::Memory => Grid::whole_steps(resource, 8192.0),
     };
-    Setup {
-        resource,
-        grid,
-        start: grid.top(),
-        until_live: Duration::from_secs(2),
-    }
+    Setup { resource, grid, start: grid.top(), until_live: Duration::from_secs(2) }
 }
 
 /// A rule that wants exactly the last usage.
@@ -32,10 +27,7 @@ struct Mirror;
 
 impl Rule for Mirror {
     fn want(&mut self, view: &View<'_>) -> RuleDecision {
-        RuleDecision {
-            amount: view.usage.last().unwrap().value,
-            valid_until: view.now,
-        }
+        RuleDecision { amount: view.usage.last().unwrap().value, valid_until: view.now }
     }
 }
 
@@ -47,10 +39,7 @@ fn an_answer_is_live_after_the_time_of_the_method() {
     assert_eq!(allocations, [(0, 8.0), (3_000, 1.0)]);
     let demand = steps(&[(0, 4000.0), (60, 2000.0)], 60);
     let allocations = simulate(&demand, setup(Resource::Memory), &mut Mirror);
-    assert_eq!(
-        allocations,
-        [(0, 8192.0), (2_000, 4096.0), (62_000, 2048.0)]
-    );
+    assert_eq!(allocations, [(0, 8192.0), (2_000, 4096.0), (62_000, 2048.0)]);
 }
 
 /// A rule that is asked at every tick.
@@ -58,10 +47,7 @@ struct EveryTick<R>(R);
 
 impl<R: Rule> Rule for EveryTick<R> {
     fn want(&mut self, view: &View<'_>) -> RuleDecision {
-        RuleDecision {
-            valid_until: view.now,
-            ..self.0.want(view)
-        }
+        RuleDecision { valid_until: view.now, ..self.0.want(view) }
     }
 }
 
@@ -70,9 +56,8 @@ fn ticks_at_which_nothing_changes_can_be_skipped() {
     let loads = [0.2, 0.9, 0.4, 0.41, 0.05, 1.1, 0.6, 0.1];
     for resource in [Resource::Cpu, Resource::Memory] {
         let setup = setup(resource);
-        let points: Vec<_> = (0..200)
-            .map(|n| (n * 997, loads[n as usize % 8] * setup.grid.top()))
-            .collect();
+        let points: Vec<_> =
+            (0..200).map(|n| (n * 997, loads[n as usize % 8] * setup.grid.top())).collect();
         let demand = steps(&points, 997);
         let quick = simulate(&demand, setup, &mut Hpa::default());
         let slow = simulate(&demand, setup, &mut EveryTick(Hpa::default()));

@@ -36,20 +36,13 @@ fn sections(head: &str, line: impl Fn(usize) -> String) -> String {
 
 /// As many sections of VMs and profiles as the file may have, each VM over each profile.
 fn combinations() -> String {
-    let profiles: String = (0..63)
-        .map(|n| format!("  p{n}: {{priority: {n}}}\n"))
-        .collect();
-    let vms: String = (0..4_096)
-        .map(|n| format!("  {}: {{cpu: {{min: 1}}}}\n", n + 100))
-        .collect();
+    let profiles: String = (0..63).map(|n| format!("  p{n}: {{priority: {n}}}\n")).collect();
+    let vms: String = (0..4_096).map(|n| format!("  {}: {{cpu: {{min: 1}}}}\n", n + 100)).collect();
     format!("profiles:\n{profiles}vms:\n{vms}")
 }
 
 #[test]
-#[allow(
-    clippy::disallowed_methods,
-    reason = "a test waits for the command that it tests"
-)]
+#[allow(clippy::disallowed_methods, reason = "a test waits for the command that it tests")]
 fn the_largest_files_are_checked_within_50_mib() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("config.yaml");
@@ -87,10 +80,7 @@ fn more_vms_and_profiles_than_can_be_combined_are_refused() {
     let text = combinations();
     let read = config::read::<notify::Settings>(text.as_bytes(), std::path::Path::new("c.yaml"));
     let why = read.unwrap_err().to_string();
-    assert!(
-        why.contains("add the key \"profile\" to each section"),
-        "{why}"
-    );
+    assert!(why.contains("add the key \"profile\" to each section"), "{why}");
 }
 
 #[test]
@@ -101,9 +91,7 @@ fn a_value_that_is_too_large_for_an_alias_can_still_have_an_anchor() {
     let tags: Vec<String> = (0..10_500).map(|n| format!("a{n}")).collect();
     let named = format!("select: {{tags: &all [{}]}}\n", tags.join(","));
     assert!(read(&named).is_ok());
-    let why = read(&format!("{named}vms: *all\n"))
-        .unwrap_err()
-        .to_string();
+    let why = read(&format!("{named}vms: *all\n")).unwrap_err().to_string();
     assert!(why.contains("aliases make the file too large"), "{why}");
 }
 
@@ -111,10 +99,7 @@ fn a_value_that_is_too_large_for_an_alias_can_still_have_an_anchor() {
 fn the_refusal_of_a_file_that_would_expand_too_far_names_the_limit() {
     for (text, limit) in [
         (aliases_of_a_long_text(), "10000 values and 1 MiB of text"),
-        (
-            faults_below_a_long_key(),
-            "a key has at most 128 characters",
-        ),
+        (faults_below_a_long_key(), "a key has at most 128 characters"),
     ] {
         let read =
             config::read::<notify::Settings>(text.as_bytes(), std::path::Path::new("c.yaml"));

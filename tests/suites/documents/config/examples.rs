@@ -15,17 +15,13 @@ fn the_annotated_examples_have_every_key_and_only_known_ones() {
         // A VM's section has the keys of a profile, which the example shows once.
         let in_profile = key.replacen("vms.VMID", "profiles.NAME", 1);
         // Each secret can stand in a file or a credential, which the example shows once.
-        let source = [".file", ".credential"]
-            .iter()
-            .any(|end| key.ends_with(end));
+        let source = [".file", ".credential"].iter().any(|end| key.ends_with(end));
         let shown = written.contains(key) || written.contains(&in_profile) || source;
         assert!(shown, "the examples lack {key}");
     }
     // Loading an example rejects unknown keys. This test checks that each one is found under its own name.
     for key in &written {
-        let free = FREE
-            .iter()
-            .any(|(path, name)| *key == format!("{path}.{name}"));
+        let free = FREE.iter().any(|(path, name)| *key == format!("{path}.{name}"));
         assert!(free || known.contains_key(key), "{key} is not known");
     }
 }
@@ -84,9 +80,8 @@ fn the_shipped_files_load_without_a_warning() {
 
 #[test]
 fn the_annotated_example_shows_the_built_in_values() {
-    let shown = config::load::<notify::Settings>(Path::new("examples/config.yaml"))
-        .unwrap()
-        .settings;
+    let shown =
+        config::load::<notify::Settings>(Path::new("examples/config.yaml")).unwrap().settings;
     let built_in = Settings::default();
     assert_eq!(shown.check_interval, built_in.check_interval);
     assert_eq!(shown.select.tags, built_in.select.tags);

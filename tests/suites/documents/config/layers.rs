@@ -27,21 +27,11 @@ fn the_nodes_own_file_goes_over_the_clusters_key_by_key() {
                   select: {tags: [theirs, others], vms: [101]}\n";
     let loaded = read(own, shared).unwrap();
     let cpu = &loaded.settings.profiles["default"].cpu;
-    assert_eq!(
-        (cpu.min, cpu.max),
-        (Some(Cores::whole(2)), Some(Cores::whole(6)))
-    );
-    assert_eq!(
-        loaded.settings.select.tags,
-        ["mine"],
-        "a list counts as one"
-    );
+    assert_eq!((cpu.min, cpu.max), (Some(Cores::whole(2)), Some(Cores::whole(6))));
+    assert_eq!(loaded.settings.select.tags, ["mine"], "a list counts as one");
     assert_eq!(loaded.settings.select.vms.len(), 1);
     assert_eq!(loaded.settings.check_interval.as_secs(), 9);
-    assert_eq!(
-        loaded.settings.profiles["big"].cpu.max,
-        Some(Cores::whole(32))
-    );
+    assert_eq!(loaded.settings.profiles["big"].cpu.max, Some(Cores::whole(32)));
 }
 
 #[test]
@@ -58,10 +48,7 @@ fn every_value_names_which_file_it_came_from() {
     assert_eq!(layer("host.max_cpu"), Some(ConfigLayer::Node));
     assert_eq!(layer("host.max_memory"), Some(ConfigLayer::Cluster));
     assert_eq!(layer("host.reserve_memory"), None);
-    assert_eq!(
-        origin("host.max_memory").to_string(),
-        "the cluster's host.max_memory, line 2"
-    );
+    assert_eq!(origin("host.max_memory").to_string(), "the cluster's host.max_memory, line 2");
 }
 
 #[test]
@@ -84,21 +71,12 @@ fn two_files_that_contradict_each_other_are_invalid_together() {
     let shared = "profiles: {default: {memory: {max: 4GiB}}}\n";
     let error = read(own, shared).unwrap_err();
     assert!(matches!(error, LoadError::Invalid(_)), "{error}");
-    assert!(
-        error
-            .to_string()
-            .contains("the cluster's profiles.default.memory.max"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("the cluster's profiles.default.memory.max"), "{error}");
 }
 
 #[test]
 fn a_profile_of_the_cluster_can_be_named_by_the_nodes_own_file() {
-    let loaded = read(
-        "vms: {101: {profile: big}}\n",
-        "profiles: {big: {priority: 7}}\n",
-    )
-    .unwrap();
+    let loaded = read("vms: {101: {profile: big}}\n", "profiles: {big: {priority: 7}}\n").unwrap();
     let vm = loaded.settings.vms.values().next().unwrap();
     assert_eq!(vm.by_profile["big"].as_ref().unwrap().priority, 7);
 }
@@ -110,20 +88,13 @@ fn the_clusters_file_may_contain_no_secret() {
             "notify: {{channels: {{a: {{type: gotify, url: \"http://gotify.example\", token: {token}}}}}}}\n"
         )
     };
-    for secret in [
-        "hunter2",
-        "{credential: gotify}",
-        "{file: /etc/vm-autoscale/token}",
-    ] {
+    for secret in ["hunter2", "{credential: gotify}", "{file: /etc/vm-autoscale/token}"] {
         let error = refused("", &channel(secret));
         assert!(error.contains("/etc/pve/priv/vm-autoscale"), "{error}");
         assert!(!error.contains("hunter2"), "{error}");
     }
     assert!(read("", &channel("{file: /etc/pve/priv/vm-autoscale/token}")).is_ok());
-    assert!(
-        read(&channel("hunter2"), "").is_ok(),
-        "the node's own file may hold it"
-    );
+    assert!(read(&channel("hunter2"), "").is_ok(), "the node's own file may hold it");
 }
 
 #[test]
@@ -147,11 +118,7 @@ fn new_settings_of_the_cluster_are_refused_if_they_are_faulty_or_contradict_the_
     let (own, none) = (folder.path().join("own"), folder.path().join("none"));
     std::fs::write(&own, "profiles: {default: {cpu: {min: 4}}}\n").unwrap();
     let check = |own: &Path, shared: &str| {
-        let args = CheckConfig {
-            quiet: true,
-            cluster: true,
-            ..CheckConfig::default()
-        };
+        let args = CheckConfig { quiet: true, cluster: true, ..CheckConfig::default() };
         let (shared, out) = (Some((Path::new(SHARED), shared)), &mut Vec::new());
         check_config::run(&args, own, shared, OutputFormat::Text, out).unwrap()
     };
@@ -176,11 +143,7 @@ fn the_channel_pve_exists_unless_the_admin_has_channels_or_an_empty_list() {
         ("", none, &[]),
     ] {
         let notify = read(node, cluster).unwrap().notify;
-        assert_eq!(
-            Vec::from_iter(notify.channels.keys()),
-            names,
-            "{node}{cluster}"
-        );
+        assert_eq!(Vec::from_iter(notify.channels.keys()), names, "{node}{cluster}");
         assert_eq!(notify.has_weekly_channel(), names == ["log"]);
     }
 }

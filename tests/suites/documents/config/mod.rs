@@ -42,11 +42,8 @@ fn id(n: u32) -> VmId {
 
 /// The output of `check-config` for `file`, without colours and folders, and its result.
 fn check(file: &Path, vm: Option<u32>, format: OutputFormat) -> (String, CheckResult) {
-    let args = CheckConfig {
-        vm: vm.map(id),
-        file: Some(file.to_owned()),
-        ..CheckConfig::default()
-    };
+    let args =
+        CheckConfig { vm: vm.map(id), file: Some(file.to_owned()), ..CheckConfig::default() };
     let mut out = anstream::StripStream::new(Vec::new());
     let result = check_config::run(&args, Path::new("/nowhere"), None, format, &mut out).unwrap();
     let text = String::from_utf8(out.into_inner()).unwrap();
@@ -103,10 +100,7 @@ fn the_journal_gets_one_line_a_fault_and_never_a_secret() {
         assert_eq!(text.lines().count(), error.faults().len(), "{text}");
         assert!(!text.contains("hunter"), "{text}");
         assert!(!debug.contains("hunter"), "{debug}");
-        assert!(
-            !text.chars().any(|c| c.is_control() && c != '\n'),
-            "{text:?}"
-        );
+        assert!(!text.chars().any(|c| c.is_control() && c != '\n'), "{text:?}");
     }
 }
 
@@ -133,10 +127,7 @@ fn a_section_whose_children_are_commented_out_is_empty() {
         .settings;
     assert!(settings.select.tags.is_empty());
     assert_eq!(settings.profiles["default"], VmSettings::default());
-    assert!(matches!(
-        settings.selection(&Candidate::new(id(101), &[])),
-        Selection::Managed(_)
-    ));
+    assert!(matches!(settings.selection(&Candidate::new(id(101), &[])), Selection::Managed(_)));
 }
 
 #[test]
@@ -154,10 +145,7 @@ fn a_missing_file_says_what_to_do() {
 fn a_folder_or_a_huge_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let error = config::load::<notify::Settings>(dir.path()).unwrap_err();
-    assert!(
-        error.to_string().ends_with("is not a regular file"),
-        "{error}"
-    );
+    assert!(error.to_string().ends_with("is not a regular file"), "{error}");
     let huge = dir.path().join("huge.yaml");
     fs::write(&huge, "#".repeat((1 << 20) + 1)).unwrap();
     let error = config::load::<notify::Settings>(&huge).unwrap_err();
@@ -168,9 +156,7 @@ fn a_folder_or_a_huge_file_is_refused() {
 
 #[test]
 fn settings_apply_in_the_order_vm_profile_default_profile_built_in() {
-    let settings = config::load::<notify::Settings>(&data("good/layers.yaml"))
-        .unwrap()
-        .settings;
+    let settings = config::load::<notify::Settings>(&data("good/layers.yaml")).unwrap().settings;
     let Selection::Managed(vm) = settings.selection(&Candidate::new(id(101), &[])) else {
         panic!("VM 101 is listed")
     };
@@ -185,21 +171,12 @@ fn settings_apply_in_the_order_vm_profile_default_profile_built_in() {
 
 #[test]
 fn a_tag_picks_the_profile_below_a_vms_own_section() {
-    let settings = config::load::<notify::Settings>(&data("good/layers.yaml"))
-        .unwrap()
-        .settings;
+    let settings = config::load::<notify::Settings>(&data("good/layers.yaml")).unwrap().settings;
     let of = |n, tag: &str| settings.selection(&Candidate::new(id(n), &[tag.to_owned()]));
-    let Selection::Managed(vm) = of(103, "autoscale-big") else {
-        panic!("VM 103 is tagged")
-    };
+    let Selection::Managed(vm) = of(103, "autoscale-big") else { panic!("VM 103 is tagged") };
     assert_eq!((vm.priority, vm.memory.max), (5, Some(Mib::gib(64))));
-    let Selection::Managed(vm) = of(102, "autoscale") else {
-        panic!("VM 102 is tagged")
-    };
-    assert_eq!(
-        (vm.cpu.max, vm.memory.max),
-        (Some(Cores::whole(4)), Some(Mib::gib(2)))
-    );
+    let Selection::Managed(vm) = of(102, "autoscale") else { panic!("VM 102 is tagged") };
+    assert_eq!((vm.cpu.max, vm.memory.max), (Some(Cores::whole(4)), Some(Mib::gib(2))));
     let Selection::Unusable(why) = of(102, "autoscale-big") else {
         panic!("2 GiB at most do not fit 4 GiB at least")
     };
@@ -243,13 +220,8 @@ fn check_config_shows_the_profile_that_a_tag_would_pick() {
             ..CheckConfig::default()
         };
         let mut out = Vec::new();
-        let result = check_config::run(
-            &args,
-            Path::new("/nowhere"),
-            None,
-            OutputFormat::Json,
-            &mut out,
-        );
+        let result =
+            check_config::run(&args, Path::new("/nowhere"), None, OutputFormat::Json, &mut out);
         result.map(|_| serde_json::from_slice::<serde_json::Value>(&out).unwrap())
     };
     assert_eq!(
@@ -265,11 +237,7 @@ fn check_config_shows_the_profile_that_a_tag_would_pick() {
 #[test]
 fn a_quiet_check_reports_only_the_faults_that_make_the_file_unusable() {
     let quiet = |file: PathBuf| {
-        let args = CheckConfig {
-            quiet: true,
-            file: Some(file),
-            ..CheckConfig::default()
-        };
+        let args = CheckConfig { quiet: true, file: Some(file), ..CheckConfig::default() };
         let mut out = Vec::new();
         let text = OutputFormat::Text;
         let result = check_config::run(&args, Path::new("/nowhere"), None, text, &mut out).unwrap();
@@ -297,9 +265,7 @@ fn programs_get_the_faults_as_data() {
 
 #[test]
 fn anchors_and_merges_are_understood() {
-    let settings = config::load::<notify::Settings>(&data("good/anchors.yaml"))
-        .unwrap()
-        .settings;
+    let settings = config::load::<notify::Settings>(&data("good/anchors.yaml")).unwrap().settings;
     let cpu = |profile: &str| {
         let cpu = &settings.profiles[profile].cpu;
         (cpu.min, cpu.max)
@@ -332,16 +298,10 @@ fn a_topic_of_telegram_is_a_field_like_any_other() {
 
 #[test]
 fn a_file_of_the_predecessor_is_recognised() {
-    let (text, result) = check(
-        Path::new("tests/data/import/every-key.yaml"),
-        None,
-        OutputFormat::Text,
-    );
+    let (text, result) =
+        check(Path::new("tests/data/import/every-key.yaml"), None, OutputFormat::Text);
     assert_eq!(result, CheckResult::Faulty);
-    assert!(
-        text.contains("vm-autoscale import-config every-key.yaml"),
-        "{text}"
-    );
+    assert!(text.contains("vm-autoscale import-config every-key.yaml"), "{text}");
 }
 
 #[test]
@@ -357,8 +317,5 @@ fn a_list_of_any_length_can_be_shown() {
 
 /// The built-in settings on the node where `settings` were read.
 fn built_in(settings: &Settings) -> Settings {
-    Settings {
-        zone: settings.zone.clone(),
-        ..Settings::default()
-    }
+    Settings { zone: settings.zone.clone(), ..Settings::default() }
 }

@@ -36,18 +36,10 @@ fn read(text: &str) {
 fn holds_together(settings: &Settings) {
     assert!(settings.profiles.contains_key("default"));
     let own = settings.vms.values().flat_map(|vm| vm.by_profile.values());
-    let all = settings
-        .profiles
-        .values()
-        .chain(own.flatten().map(AsRef::as_ref));
+    let all = settings.profiles.values().chain(own.flatten().map(AsRef::as_ref));
     for VmSettings { cpu, memory, .. } in all {
         assert!(cpu.min.zip(cpu.max).is_none_or(|(min, max)| min <= max));
-        assert!(
-            memory
-                .min
-                .zip(memory.max)
-                .is_none_or(|(min, max)| min <= max)
-        );
+        assert!(memory.min.zip(memory.max).is_none_or(|(min, max)| min <= max));
         assert!(cpu.rule.low < cpu.rule.high && memory.rule.low < memory.rule.high);
     }
 }

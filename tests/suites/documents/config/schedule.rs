@@ -22,9 +22,7 @@ fn shown(vm: u32, profile: Option<&str>, at: &str, format: OutputFormat) -> Stri
 }
 
 fn line<'a>(text: &'a str, begin: &str) -> &'a str {
-    let found = text
-        .lines()
-        .find(|line| line.trim_start().starts_with(begin));
+    let found = text.lines().find(|line| line.trim_start().starts_with(begin));
     found.unwrap_or_else(|| panic!("no line {begin:?} in:\n{text}"))
 }
 
@@ -35,18 +33,12 @@ fn check_config_shows_the_settings_of_a_window_and_which_window_is_open() {
     let min = "profiles.default.schedule.office, line 5";
     assert!(line(&noon, "cpu.min").ends_with(min), "{noon}");
     assert!(noon.contains("now 12:00"), "{noon}");
-    assert!(
-        line(&noon, "office").contains("mon tue wed thu fri 08:00 to 18:00"),
-        "{noon}"
-    );
+    assert!(line(&noon, "office").contains("mon tue wed thu fri 08:00 to 18:00"), "{noon}");
     assert!(line(&noon, "office").contains("cpu.min 4, memory.min 8GiB; open until 18:00"));
     assert!(!line(&noon, "backup").contains("open until"), "{noon}");
     let night = shown(100, None, "2026-11-24T01:00", OutputFormat::Text);
     assert!(line(&night, "mode").contains("observe"), "{night}");
-    assert!(
-        line(&night, "backup").contains("open until 02:30"),
-        "{night}"
-    );
+    assert!(line(&night, "backup").contains("open until 02:30"), "{night}");
     assert!(line(&night, "cpu.min").ends_with("profiles.default, line 3"));
 }
 
@@ -58,10 +50,8 @@ fn a_section_goes_over_the_windows_below_it() {
     let json = shown(101, Some("batch"), "2026-11-24T12:00", OutputFormat::Json);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     let windows = json["windows"].as_array().unwrap();
-    let named: Vec<_> = windows
-        .iter()
-        .map(|w| (w["name"].as_str().unwrap(), w["sets"].clone()))
-        .collect();
+    let named: Vec<_> =
+        windows.iter().map(|w| (w["name"].as_str().unwrap(), w["sets"].clone())).collect();
     // Of the office hours of the profile default nothing is left: batch and the VM say otherwise.
     assert_eq!(
         named,
@@ -86,10 +76,7 @@ fn the_nodes_window_replaces_that_of_the_cluster_as_a_whole() {
     let schedule = &settings.profiles["default"].schedule;
     let of = |name: &str| schedule.iter().find(|window| window.name == name).unwrap();
     assert_eq!(of("office").from.to_string(), "09:00");
-    let only_memory = Overrides {
-        memory_min: Some(Mib::gib(4)),
-        ..Overrides::default()
-    };
+    let only_memory = Overrides { memory_min: Some(Mib::gib(4)), ..Overrides::default() };
     assert_eq!(of("office").sets, only_memory);
     assert_eq!(of("night").to.to_string(), "06:00");
 }

@@ -10,9 +10,7 @@ pub(crate) fn of_the_examples() -> BTreeMap<String, Vec<String>> {
     let text: String = ["examples/config.yaml", "examples/notify.yaml"]
         .map(|file| fs::read_to_string(file).unwrap())
         .concat();
-    let places = keys()
-        .keys()
-        .filter_map(|key| Some((key.clone(), vec![place(key)?])));
+    let places = keys().keys().filter_map(|key| Some((key.clone(), vec![place(key)?])));
     let mut described: BTreeMap<String, Vec<String>> = places.collect();
     let mut parents: Vec<(usize, String)> = Vec::new();
     let mut comment: Vec<String> = Vec::new();
@@ -57,10 +55,7 @@ fn known(path: &[&str]) -> Option<String> {
     let fits = |key: &&String| {
         let words: Vec<&str> = key.split('.').collect();
         words.len() == path.len()
-            && words
-                .iter()
-                .zip(path)
-                .all(|(word, given)| word == given || is_placeholder(word))
+            && words.iter().zip(path).all(|(word, given)| word == given || is_placeholder(word))
     };
     keys().keys().find(fits).cloned()
 }

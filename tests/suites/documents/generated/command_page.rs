@@ -17,10 +17,7 @@ pub(crate) fn page() -> String {
         }
     }
     let template = std::fs::read_to_string("docs/vm-autoscale.1.in").unwrap();
-    let parts = [
-        ("OPTIONS", options(&command, |_| true)),
-        ("COMMANDS", commands),
-    ];
+    let parts = [("OPTIONS", options(&command, |_| true)), ("COMMANDS", commands)];
     fill(&template, &parts)
 }
 
@@ -33,11 +30,8 @@ fn section(command: &Command) -> String {
     }
     for arg in command.get_positionals() {
         let name = italic(&value_names(arg));
-        let call_part = if arg.is_required_set() {
-            format!(" {name}")
-        } else {
-            format!(" [{name}]")
-        };
+        let call_part =
+            if arg.is_required_set() { format!(" {name}") } else { format!(" [{name}]") };
         call += &call_part;
     }
     let _ = writeln!(text, "{call}\n.PP");
@@ -49,9 +43,7 @@ fn section(command: &Command) -> String {
 
 /// The arguments that only this command has.
 fn own(command: &Command) -> impl Iterator<Item = &Arg> {
-    command
-        .get_arguments()
-        .filter(|arg| !arg.is_global_set() && !is_of_clap(arg))
+    command.get_arguments().filter(|arg| !arg.is_global_set() && !is_of_clap(arg))
 }
 
 fn is_of_clap(arg: &Arg) -> bool {
@@ -117,16 +109,8 @@ fn values(arg: &Arg) -> String {
         if value.is_hide_set() {
             continue;
         }
-        let help = value
-            .get_help()
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        let _ = writeln!(
-            text,
-            ".RS\n.TP\n{}\n{}\n.RE",
-            bold(value.get_name()),
-            escape(&help)
-        );
+        let help = value.get_help().map(ToString::to_string).unwrap_or_default();
+        let _ = writeln!(text, ".RS\n.TP\n{}\n{}\n.RE", bold(value.get_name()), escape(&help));
     }
     text
 }
@@ -135,11 +119,7 @@ fn values(arg: &Arg) -> String {
 fn sentences(help: &str) -> String {
     let mut text = String::new();
     for paragraph in help.split("\n\n").filter(|paragraph| !paragraph.is_empty()) {
-        let stop = if paragraph.ends_with(['.', ':']) {
-            ""
-        } else {
-            "."
-        };
+        let stop = if paragraph.ends_with(['.', ':']) { "" } else { "." };
         let _ = writeln!(text, "{}{stop}", escape(paragraph));
     }
     text

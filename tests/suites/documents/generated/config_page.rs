@@ -66,10 +66,7 @@ fn explained(lines: &[String]) -> String {
     let mut listed = false;
     for line in lines {
         let line = &installed(line);
-        match line
-            .split_once("  ")
-            .filter(|(word, _)| !word.is_empty() && !word.contains(' '))
-        {
+        match line.split_once("  ").filter(|(word, _)| !word.is_empty() && !word.contains(' ')) {
             Some((word, meaning)) => {
                 if !listed {
                     text += ".RS\n";
@@ -93,11 +90,7 @@ fn explained(lines: &[String]) -> String {
 /// `line` with the paths on a node of the pages that it names.
 fn installed(line: &str) -> String {
     let words = line.split(' ').map(|word| {
-        if word.starts_with("docs/") {
-            format!("{INSTALLED}{word}")
-        } else {
-            word.to_owned()
-        }
+        if word.starts_with("docs/") { format!("{INSTALLED}{word}") } else { word.to_owned() }
     });
     words.collect::<Vec<_>>().join(" ")
 }

@@ -39,32 +39,21 @@ pub(crate) fn text() -> String {
     crates.sort_by(|a, b| a.name.cmp(&b.name));
     let mut groups: BTreeMap<String, Vec<&Crate>> = BTreeMap::new();
     for member in &crates {
-        groups
-            .entry(member.licences.join(" and "))
-            .or_default()
-            .push(member);
+        groups.entry(member.licences.join(" and ")).or_default().push(member);
     }
     let mut needed: BTreeSet<&str> = BTreeSet::new();
     for (licence, members) in &groups {
         let mut names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         names.dedup();
-        let notices: BTreeSet<&str> = members
-            .iter()
-            .flat_map(|member| &member.notices)
-            .map(String::as_str)
-            .collect();
+        let notices: BTreeSet<&str> =
+            members.iter().flat_map(|member| &member.notices).map(String::as_str).collect();
         let _ = write!(text, "\nFiles:{}", folded(&names, "vendor/", "/*"));
         let _ = write!(text, "Copyright:");
         for notice in &notices {
             let _ = writeln!(text, " {notice}");
         }
         let _ = writeln!(text, "License: {licence}");
-        needed.extend(
-            members
-                .iter()
-                .flat_map(|member| &member.licences)
-                .map(String::as_str),
-        );
+        needed.extend(members.iter().flat_map(|member| &member.licences).map(String::as_str));
     }
     for licence in needed {
         // The frame has these.
@@ -74,25 +63,15 @@ pub(crate) fn text() -> String {
         let of = |member: &&Crate| {
             member.licences.iter().any(|l| l == licence) && !member.texts.is_empty()
         };
-        let source = crates
-            .iter()
-            .find(of)
-            .unwrap_or_else(|| panic!("no text of {licence} found"));
-        let words = source
-            .texts
-            .iter()
-            .find(|t| fits(licence, t))
-            .unwrap_or(&source.texts[0]);
+        let source = crates.iter().find(of).unwrap_or_else(|| panic!("no text of {licence} found"));
+        let words = source.texts.iter().find(|t| fits(licence, t)).unwrap_or(&source.texts[0]);
         let _ = write!(text, "\nLicense: {licence}\n{}", indented(words));
     }
     text
 }
 
 fn folded(names: &[&str], before: &str, after: &str) -> String {
-    names
-        .iter()
-        .map(|name| format!(" {before}{name}{after}\n"))
-        .collect()
+    names.iter().map(|name| format!(" {before}{name}{after}\n")).collect()
 }
 
 fn indented(text: &str) -> String {
@@ -127,12 +106,7 @@ fn linked() -> Vec<Crate> {
         TARGET,
     ]);
     let built: BTreeSet<&str> = tree.lines().collect();
-    let metadata = cargo(&[
-        "metadata",
-        "--format-version=1",
-        "--filter-platform",
-        TARGET,
-    ]);
+    let metadata = cargo(&["metadata", "--format-version=1", "--filter-platform", TARGET]);
     let metadata: Value = serde_json::from_str(&metadata).unwrap();
     // The line of one of our own crates ends with its path, so it does not match.
     let is_built = |package: &&Value| {
@@ -160,15 +134,11 @@ fn cargo(arguments: &[&str]) -> String {
 
 fn read_crate(package: &Value) -> Crate {
     let name = word(&package["name"]);
-    let directory = Path::new(package["manifest_path"].as_str().unwrap())
-        .parent()
-        .unwrap()
-        .to_owned();
+    let directory =
+        Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap().to_owned();
     let mut texts = Vec::new();
-    let mut files: Vec<_> = fs::read_dir(&directory)
-        .unwrap()
-        .map(|file| file.unwrap().path())
-        .collect();
+    let mut files: Vec<_> =
+        fs::read_dir(&directory).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     for file in files {
         let label = file.file_name().unwrap().to_string_lossy().to_uppercase();
@@ -181,12 +151,7 @@ fn read_crate(package: &Value) -> Crate {
     if notices.is_empty() {
         notices.insert(format!("The {name} developers"));
     }
-    Crate {
-        licences: chosen(&name, &word(&package["license"])),
-        notices,
-        texts,
-        name,
-    }
+    Crate { licences: chosen(&name, &word(&package["license"])), notices, texts, name }
 }
 
 /// The copyright lines of a licence file, without the template lines of the Apache licence.
@@ -201,8 +166,7 @@ fn notices(text: &str) -> Vec<String> {
             || rest.starts_with(" the ")
     });
     let real = notice.filter(|line| !line.contains(['[', '{']) && !line.starts_with("copyright"));
-    real.map(|line| line.trim_start_matches("Copyright").trim().to_owned())
-        .collect()
+    real.map(|line| line.trim_start_matches("Copyright").trim().to_owned()).collect()
 }
 
 /// The licences that the crate is used under: of `A OR B` the one that comes first in [`CHOSEN`], of `A AND B` both.

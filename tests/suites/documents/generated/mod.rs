@@ -4,11 +4,7 @@
 //! the command line shows in the manual in the same commit. After such a change:
 //! `UPDATE=1 cargo test --test documents`.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod annotations;
 mod command_page;
@@ -41,10 +37,7 @@ fn holds(path: &str, made: &str) {
         return;
     }
     let kept = fs::read_to_string(path).unwrap_or_default();
-    let differs = kept
-        .lines()
-        .zip(made.lines())
-        .find(|(kept, made)| kept != made);
+    let differs = kept.lines().zip(made.lines()).find(|(kept, made)| kept != made);
     assert!(
         kept == made,
         "{path} is out of date: UPDATE=1 cargo test --test documents\nfirst difference: {differs:?}"
@@ -64,30 +57,15 @@ fn the_manual_page_of_the_configuration_is_up_to_date() {
 #[test]
 fn the_manual_pages_of_the_guides_are_up_to_date() {
     for (guide, about) in [
-        (
-            "guests",
-            "what vm\\-autoscale can change live in each kind of guest",
-        ),
-        (
-            "methods",
-            "how vm\\-autoscale resizes a running VM, in detail",
-        ),
+        ("guests", "what vm\\-autoscale can change live in each kind of guest"),
+        ("methods", "how vm\\-autoscale resizes a running VM, in detail"),
         ("ceiling", "memory growth of a VM without virtio\\-mem"),
-        (
-            "cluster",
-            "how the agents of a Proxmox VE cluster work together",
-        ),
-        (
-            "notifications",
-            "messages of vm\\-autoscale about changes and problems",
-        ),
+        ("cluster", "how the agents of a Proxmox VE cluster work together"),
+        ("notifications", "messages of vm\\-autoscale about changes and problems"),
     ] {
         let name = format!("vm-autoscale-{guide}");
         let text = fs::read_to_string(format!("docs/{guide}.md")).unwrap();
-        holds(
-            &format!("docs/{name}.7"),
-            &guide_page::page(&name, about, &text),
-        );
+        holds(&format!("docs/{name}.7"), &guide_page::page(&name, about, &text));
     }
 }
 
@@ -119,10 +97,7 @@ fn every_key_is_described_in_the_annotated_example() {
     };
     let known = keys();
     let silent: Vec<&String> = known.keys().filter(silent).collect();
-    assert!(
-        silent.is_empty(),
-        "the examples say nothing about {silent:?}"
-    );
+    assert!(silent.is_empty(), "the examples say nothing about {silent:?}");
 }
 
 #[test]

@@ -24,10 +24,7 @@ pub(crate) fn text() -> String {
 pub(crate) fn schema() -> Value {
     let mut root = section("");
     let about = root.as_object_mut().unwrap();
-    about.insert(
-        "$schema".to_owned(),
-        json!("http://json-schema.org/draft-07/schema#"),
-    );
+    about.insert("$schema".to_owned(), json!("http://json-schema.org/draft-07/schema#"));
     about.insert("title".to_owned(), json!("/etc/vm-autoscale/config.yaml"));
     root
 }
@@ -76,11 +73,7 @@ fn is_secret(path: &str) -> bool {
 
 /// The entries directly below `path`: name, key, and the key's specification unless the name is free to choose.
 fn children(path: &str) -> Vec<(String, String, Option<KeySpec>)> {
-    let prefix = if path.is_empty() {
-        String::new()
-    } else {
-        format!("{path}.")
-    };
+    let prefix = if path.is_empty() { String::new() } else { format!("{path}.") };
     let mut found: Vec<(String, String, Option<KeySpec>)> = Vec::new();
     let known = keys();
     for key in known.keys() {
@@ -150,9 +143,7 @@ mod tests {
     fn files(directory: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(directory).unwrap();
         let paths = entries.map(|entry| entry.unwrap().path());
-        paths
-            .filter(|path| path.extension().is_some_and(|e| e == "yaml"))
-            .collect()
+        paths.filter(|path| path.extension().is_some_and(|e| e == "yaml")).collect()
     }
 
     /// A YAML file as an editor hands it to the schema: keys are text, anchors and merges are resolved.
@@ -171,9 +162,7 @@ mod tests {
                     serde_yaml::Value::String(key) => key,
                     other => serde_yaml::to_string(&other).unwrap().trim().to_owned(),
                 };
-                map.into_iter()
-                    .map(|(key, value)| (text(key), plain(value)))
-                    .collect()
+                map.into_iter().map(|(key, value)| (text(key), plain(value))).collect()
             }
             serde_yaml::Value::Sequence(items) => items.into_iter().map(plain).collect(),
             other => serde_json::to_value(other).unwrap(),
@@ -185,12 +174,9 @@ mod tests {
         let validator = jsonschema::validator_for(&schema()).unwrap();
         let good = files("tests/data/config/good");
         assert!(!good.is_empty());
-        let shipped = [
-            "examples/config.yaml",
-            "examples/notify.yaml",
-            "etc/vm-autoscale/config.yaml",
-        ]
-        .map(PathBuf::from);
+        let shipped =
+            ["examples/config.yaml", "examples/notify.yaml", "etc/vm-autoscale/config.yaml"]
+                .map(PathBuf::from);
         for path in good.into_iter().chain(shipped) {
             let document = document(&path).unwrap_or_else(|| panic!("{path:?} is not YAML"));
             let faults: Vec<String> = validator

@@ -43,22 +43,14 @@ fn options(bytes: &[u8]) -> Options {
     Options {
         hosts: asked.map(|pair| pair[1].to_owned()).collect(),
         node: Some("pve1".to_owned()),
-        containers: Some(
-            [102, 103, 104, 105, 200]
-                .map(|id| VmId::try_from(id).unwrap())
-                .into(),
-        ),
+        containers: Some([102, 103, 104, 105, 200].map(|id| VmId::try_from(id).unwrap()).into()),
         secrets: PathBuf::from("/etc/vm-autoscale"),
     }
 }
 
 fn made(file: &Path) -> Result<Import, ImportError> {
     let bytes = fs::read(file).unwrap();
-    import(
-        &bytes,
-        Path::new(file.file_name().unwrap()),
-        &options(&bytes),
-    )
+    import(&bytes, Path::new(file.file_name().unwrap()), &options(&bytes))
 }
 
 fn settings(name: &str) -> Settings {
@@ -124,10 +116,7 @@ fn every_new_file_loads_and_no_text_shows_a_secret() {
     for file in files.into_iter().flatten() {
         for (_, text) in texts(&file) {
             assert!(!text.contains("hunter2"), "{}: {text}", file.display());
-            assert!(
-                !text.chars().any(|c| c.is_control() && c != '\n'),
-                "{text:?}"
-            );
+            assert!(!text.chars().any(|c| c.is_control() && c != '\n'), "{text:?}");
         }
         if let Ok(import) = made(&file) {
             config::read::<notify::Settings>(import.text.as_bytes(), &file).unwrap();
@@ -143,14 +132,8 @@ fn a_vm_keeps_its_rule_its_limits_and_its_scaled_resources() {
     let web = vm(&settings, 101);
     assert_eq!(web.policy, PolicyKind::Threshold);
     assert_eq!(web.mode, Mode::Recommend);
-    assert_eq!(
-        (web.cpu.min, web.cpu.max),
-        (Some(Cores::whole(1)), Some(Cores::whole(4)))
-    );
-    assert_eq!(
-        (web.memory.min, web.memory.max),
-        (Some(Mib::gib(2)), Some(Mib::gib(8)))
-    );
+    assert_eq!((web.cpu.min, web.cpu.max), (Some(Cores::whole(1)), Some(Cores::whole(4))));
+    assert_eq!((web.memory.min, web.memory.max), (Some(Mib::gib(2)), Some(Mib::gib(8))));
     assert_eq!(web.cpu.rule.high, Percent::whole(90));
     assert_eq!(web.memory.rule.low, Percent::whole(35));
     assert_eq!(web.cooldown.up.as_secs(), 1);
@@ -176,10 +159,7 @@ fn a_guest_that_opts_in_later_gets_no_limit_of_an_old_file() {
     for file in ["flat.yaml", "containers.yaml", "tiers.yaml"] {
         let settings = settings(file);
         let own = settings.after_opt_in(&later).unwrap();
-        let built_in = VmSettings {
-            mode: own.mode,
-            ..VmSettings::default()
-        };
+        let built_in = VmSettings { mode: own.mode, ..VmSettings::default() };
         assert_eq!(*own, built_in, "{file}");
     }
 }
@@ -192,33 +172,19 @@ fn a_secret_is_handed_over_for_a_file_that_the_new_file_names() {
     };
     assert_eq!(file.path, Path::new("/etc/vm-autoscale/gotify.token"));
     assert_eq!(file.secret.expose(), "hunter2-token");
-    assert!(
-        import
-            .text
-            .contains("token: {file: \"/etc/vm-autoscale/gotify.token\"}")
-    );
+    assert!(import.text.contains("token: {file: \"/etc/vm-autoscale/gotify.token\"}"));
 }
 
 #[test]
 fn containers_of_the_other_tool_keep_their_limits_and_the_ignored_ones_are_left_alone() {
     let settings = settings("containers.yaml");
     let web = vm(&settings, 102);
-    assert_eq!(
-        (web.policy, web.cpu.method),
-        (PolicyKind::Threshold, CpuMethod::Vcpus)
-    );
+    assert_eq!((web.policy, web.cpu.method), (PolicyKind::Threshold, CpuMethod::Vcpus));
     assert_eq!(
         (web.cpu.min, web.cpu.max, web.memory.min),
-        (
-            Some(Cores::whole(2)),
-            Some(Cores::whole(8)),
-            Some(Mib::gib(4))
-        )
+        (Some(Cores::whole(2)), Some(Cores::whole(8)), Some(Mib::gib(4)))
     );
-    assert_eq!(
-        (web.cpu.rule.high, web.cpu.rule.low),
-        (Percent::whole(70), Percent::whole(20))
-    );
+    assert_eq!((web.cpu.rule.high, web.cpu.rule.low), (Percent::whole(70), Percent::whole(20)));
     // In no tier.
     assert_eq!(vm(&settings, 200).cpu.max, Some(Cores::whole(4)));
     let ignored = settings.selection(&Candidate::new(VmId::try_from(104).unwrap(), &[]));

@@ -27,10 +27,7 @@ fn check(bytes: &[u8]) -> bool {
     for line in &import.lines {
         let text = line.text();
         assert!(!text.contains("hunter2"), "{text}");
-        assert!(
-            !text.chars().any(|c| c.is_control() && c != '\n'),
-            "{text:?}"
-        );
+        assert!(!text.chars().any(|c| c.is_control() && c != '\n'), "{text:?}");
     }
     true
 }
@@ -41,21 +38,10 @@ fn value() -> impl Strategy<Value = String> {
         (0..200_u32).prop_map(|n| n.to_string()),
         any::<i64>().prop_map(|n| n.to_string()),
         any::<f64>().prop_map(|n| n.to_string()),
-        prop_oneof![
-            Just("true"),
-            Just("no"),
-            Just("~"),
-            Just("[]"),
-            Just("{}"),
-            Just("pve1")
-        ]
-        .prop_map(str::to_owned),
-        prop_oneof![
-            Just("localhost"),
-            Just("http://gotify.example.com"),
-            Just("a@example.com")
-        ]
-        .prop_map(str::to_owned),
+        prop_oneof![Just("true"), Just("no"), Just("~"), Just("[]"), Just("{}"), Just("pve1")]
+            .prop_map(str::to_owned),
+        prop_oneof![Just("localhost"), Just("http://gotify.example.com"), Just("a@example.com")]
+            .prop_map(str::to_owned),
         "\\PC{0,12}".prop_map(|text| serde_json::Value::from(text).to_string()),
     ]
 }

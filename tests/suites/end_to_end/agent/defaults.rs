@@ -65,8 +65,5 @@ fn with_an_empty_file_a_vm_grows_to_the_cores_that_it_is_configured_with() {
         resource_state(&daemon, 101, "cpu")["max"] == 8.0
             && resource_state(&daemon, 101, "cpu")["allocation"] == 8.0
     });
-    assert!(
-        node.vm(101).cpu_limit.is_none(),
-        "no CPU limit is introduced"
-    );
+    assert!(node.vm(101).cpu_limit.is_none(), "no CPU limit is introduced");
 }

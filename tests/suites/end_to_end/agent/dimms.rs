@@ -56,15 +56,11 @@ fn the_pending_memory_limits_neither_the_balloon_nor_further_dimms() {
     node.set_load(101, |load| load.memory_mib = 500.0.into());
     node.write_config(&format!("{QUICK}    memory: {{max: 4GiB}}\n"));
     let daemon = node.daemon();
-    eventually("the balloon has the growth", || {
-        node.vm(101).balloon_mib <= 4096
-    });
+    eventually("the balloon has the growth", || node.vm(101).balloon_mib <= 4096);
     daemon.stop();
 
     let more = has + 1024;
-    node.write_config(&format!(
-        "{QUICK}    memory: {{min: {more}MiB, max: 16GiB}}\n"
-    ));
+    node.write_config(&format!("{QUICK}    memory: {{min: {more}MiB, max: 16GiB}}\n"));
     let _daemon = node.daemon();
     eventually("the guest has all", || node.vm(101).balloon_mib >= more);
     await_growth_above(&node, has);
@@ -87,10 +83,7 @@ fn the_memory_that_an_admin_sets_replaces_the_dimms_of_the_agent() {
 fn a_released_vm_keeps_its_dimms_until_its_power_cycle() {
     let (node, _daemon) = grown("win11");
     let released = node.agent(["release", "101"]).stdout;
-    assert!(
-        released.contains("until the next power cycle"),
-        "{released}"
-    );
+    assert!(released.contains("until the next power cycle"), "{released}");
     assert!(node.vm(101).memory_mib > 4096);
     node.set_load(101, |load| load.memory_mib = 500.0.into());
     node.qm(["reboot", "101"]).succeeded();

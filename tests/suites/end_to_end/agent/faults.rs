@@ -17,9 +17,7 @@ fn a_qm_that_hangs_delays_no_other_vm() {
     node.faults("- {command: qm, args: set 101, do: hang}\n");
     let daemon = node.daemon();
     eventually("VM 102 has 4 vCPUs", || node.vm(102).vcpus == 4);
-    eventually("VM 101 is being changed", || {
-        code(&daemon, 101, "cpu") == "in_progress"
-    });
+    eventually("VM 101 is being changed", || code(&daemon, 101, "cpu") == "in_progress");
     assert_eq!(node.vm(101).vcpus, 1);
 }
 
@@ -81,9 +79,7 @@ fn without_quorum_nothing_is_changed_and_it_goes_on_by_itself() {
     node.write_config(QUICK);
     node.control(&Command::Quorum { quorate: false });
     let daemon = node.daemon();
-    eventually("the log has the fault", || {
-        daemon.log().contains("no quorum")
-    });
+    eventually("the log has the fault", || daemon.log().contains("no quorum"));
     eventually("VM 101 waits", || code(&daemon, 101, "cpu") == "no_quorum");
     assert_eq!(node.vm(101).vcpus, 1);
     node.control(&Command::Quorum { quorate: true });
@@ -94,19 +90,13 @@ fn without_quorum_nothing_is_changed_and_it_goes_on_by_itself() {
 #[test]
 fn a_monitor_that_hangs_costs_the_memory_reading_and_nothing_else() {
     let node = Node::with([
-        Vm::new(101)
-            .cores(4)
-            .vcpus(1)
-            .cpu(4.0)
-            .monitor(MonitorState::Hangs),
+        Vm::new(101).cores(4).vcpus(1).cpu(4.0).monitor(MonitorState::Hangs),
         Vm::new(102).cores(4).vcpus(1).cpu(4.0),
     ]);
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("VM 102 has 4 vCPUs", || node.vm(102).vcpus == 4);
-    eventually("VM 101's memory is left alone", || {
-        code(&daemon, 101, "memory") == "unmeasured"
-    });
+    eventually("VM 101's memory is left alone", || code(&daemon, 101, "memory") == "unmeasured");
     assert_eq!(
         resource_state(&daemon, 101, "memory")["allocation"],
         Value::Null,
@@ -134,17 +124,11 @@ fn a_cooldown_survives_a_crash() {
     let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(8.0)]);
     node.write_config("check_interval: 1s\nprofiles:\n  default:\n    cooldown: {up: 1h}\n");
     let daemon = node.daemon();
-    eventually("the first change", || {
-        resource_state(&daemon, 101, "cpu")["outcome"] == "applied"
-    });
-    let vcpus = resource_state(&daemon, 101, "cpu")["allocation"]
-        .as_f64()
-        .unwrap() as u32;
+    eventually("the first change", || resource_state(&daemon, 101, "cpu")["outcome"] == "applied");
+    let vcpus = resource_state(&daemon, 101, "cpu")["allocation"].as_f64().unwrap() as u32;
     daemon.crash();
     let daemon = node.daemon();
-    eventually("the cooldown continues", || {
-        code(&daemon, 101, "cpu") == "cooling_down"
-    });
+    eventually("the cooldown continues", || code(&daemon, 101, "cpu") == "cooling_down");
     assert_eq!(node.vm(101).vcpus, vcpus, "and has not grown further");
 }
 
@@ -152,18 +136,12 @@ fn a_cooldown_survives_a_crash() {
 fn a_damaged_memory_is_set_aside_and_named() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
-    node.write(
-        "var/lib/vm-autoscale/memory.json",
-        "{\"version\":1,\"vms\":{\"10",
-    );
+    node.write("var/lib/vm-autoscale/memory.json", "{\"version\":1,\"vms\":{\"10");
     let daemon = node.daemon();
     eventually("the agent starts", || daemon.log().contains("started"));
     let log = log_of(&node, daemon);
     assert!(log.contains("memory.json.damaged"), "{log}");
-    assert!(
-        node.path("var/lib/vm-autoscale/memory.json.damaged")
-            .exists()
-    );
+    assert!(node.path("var/lib/vm-autoscale/memory.json.damaged").exists());
 }
 
 #[test]

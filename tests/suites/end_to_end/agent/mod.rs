@@ -29,15 +29,9 @@ fn log_of(node: &Node, daemon: Daemon) -> String {
 fn resource_state(daemon: &Daemon, vm: u32, resource: &str) -> Value {
     let state = daemon.state().unwrap_or_default();
     let vms = state["vms"].as_array().cloned().unwrap_or_default();
-    vms.into_iter()
-        .find(|v| v["vmid"] == vm)
-        .map(|v| v[resource].clone())
-        .unwrap_or(Value::Null)
+    vms.into_iter().find(|v| v["vmid"] == vm).map(|v| v[resource].clone()).unwrap_or(Value::Null)
 }
 
 fn code(daemon: &Daemon, vm: u32, resource: &str) -> String {
-    resource_state(daemon, vm, resource)["reason"]["code"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned()
+    resource_state(daemon, vm, resource)["reason"]["code"].as_str().unwrap_or_default().to_owned()
 }

@@ -22,13 +22,9 @@ fn the_vm_gets_what_the_program_asks_for_within_its_limits() {
     let config = with_policy(&answers("5"));
     node.write_config(&format!("{config}vms: {{102: {{cpu: {{max: 3}}}}}}\n"));
     let daemon = node.daemon();
-    eventually("VM 101 has what the program wants", || {
-        node.vm(101).vcpus == 5
-    });
+    eventually("VM 101 has what the program wants", || node.vm(101).vcpus == 5);
     eventually("VM 102 has its maximum", || node.vm(102).vcpus == 3);
-    eventually("explain names the program", || {
-        code(&daemon, 101, "cpu") == "asked_by_program"
-    });
+    eventually("explain names the program", || code(&daemon, 101, "cpu") == "asked_by_program");
     let log = log_of(&node, daemon);
     assert!(log.contains("the policy program asks for 5 cores"), "{log}");
 }
@@ -48,10 +44,7 @@ fn where_the_program_fails_adaptive_decides_and_the_journal_says_so_once() {
         ("read -r q; exit 3", "has ended"),
         (r#"read -r q; echo "{}"; cat"#, "did not answer with"),
         (&answers("-1"), "a size below zero"),
-        (
-            r#"read -r q; echo "{\"id\": 1, \"want\": 1}"; sleep 100"#,
-            "did not answer within 1 s",
-        ),
+        (r#"read -r q; echo "{\"id\": 1, \"want\": 1}"; sleep 100"#, "did not answer within 1 s"),
     ] {
         let node = Node::with([Vm::new(101).cores(8).vcpus(1).cpu(8.0)]);
         node.write_config(&with_policy(script));
@@ -62,11 +55,7 @@ fn where_the_program_fails_adaptive_decides_and_the_journal_says_so_once() {
             reason.contains("in_place_of_program") && reason.contains(why)
         });
         let log = log_of(&node, daemon);
-        assert_eq!(
-            log.matches("the policy program /bin/sh").count(),
-            1,
-            "{log}"
-        );
+        assert_eq!(log.matches("the policy program /bin/sh").count(), 1, "{log}");
     }
 }
 

@@ -20,10 +20,7 @@ fn a_dry_run_shows_the_change_and_makes_none() {
     }
     let json = node.agent(["run", "--once", "--dry-run", "--output-format", "json"]);
     let json = json.succeeded().json();
-    assert!(
-        json["vms"][0]["cpu"]["target"].as_f64() > Some(1.0),
-        "{json}"
-    );
+    assert!(json["vms"][0]["cpu"]["target"].as_f64() > Some(1.0), "{json}");
     assert_eq!(node.vm(101).vcpus, 1);
     assert!(!node.path("etc/pve/vm-autoscale").exists());
     assert!(!node.path("run/vm-autoscale/state.json").exists());
@@ -77,10 +74,7 @@ fn a_dry_run_leaves_files_that_it_cannot_read_to_the_daemon() {
     for file in files {
         fs::write(data.join(file), "from another version").unwrap();
     }
-    let log = node
-        .agent(["run", "--once", "--dry-run"])
-        .succeeded()
-        .stderr;
+    let log = node.agent(["run", "--once", "--dry-run"]).succeeded().stderr;
     for file in files {
         assert!(log.contains(file) && data.join(file).exists(), "{log}");
     }
@@ -100,35 +94,21 @@ fn status_and_explain_show_the_state_of_the_daemon() {
     node.write_config(QUICK);
     let missing = node.agent(["status"]);
     assert_eq!(missing.code, Some(3));
-    assert!(
-        missing.stderr.contains("the agent does not run"),
-        "{}",
-        missing.stderr
-    );
+    assert!(missing.stderr.contains("the agent does not run"), "{}", missing.stderr);
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
-    });
+    eventually("the agent watches", || !code(&daemon, 101, "cpu").is_empty());
     // A first reading covers little time, in which a busy machine can make the VM look busy.
-    eventually("nothing needs attention", || {
-        node.agent(["status"]).code == Some(0)
-    });
+    eventually("nothing needs attention", || node.agent(["status"]).code == Some(0));
     let screen = node.agent(["status"]).succeeded().stdout;
     assert!(screen.contains("101") && screen.contains("web"), "{screen}");
-    let json = node
-        .agent(["status", "--output-format", "json"])
-        .succeeded()
-        .json();
+    let json = node.agent(["status", "--output-format", "json"]).succeeded().json();
     assert_eq!(json["vms"][0]["vmid"], 101);
     let explained = node.agent(["explain", "101"]).succeeded().stdout;
     assert!(explained.contains("decision"), "{explained}");
     let top = node.agent(["top"]).succeeded().stdout;
     assert!(top.contains("1 VM managed"), "without a terminal: {top}");
     assert_eq!(node.agent(["explain", "999"]).code, Some(1));
-    let history = node
-        .agent(["history", "--output-format", "json"])
-        .succeeded()
-        .json();
+    let history = node.agent(["history", "--output-format", "json"]).succeeded().json();
     assert_eq!(history[0]["event"], "started");
 }
 
@@ -137,9 +117,7 @@ fn a_broken_file_on_reload_keeps_the_old_settings_and_at_start_is_exit_78() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(4.0)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
-    });
+    eventually("the agent watches", || !code(&daemon, 101, "cpu").is_empty());
     node.write_config("check_intervall: 1s\n");
     daemon.signal(Signal::SIGHUP);
     eventually("the agent reports it", || daemon.log().contains("rejected"));
@@ -163,8 +141,7 @@ fn the_last_change_is_known_after_a_restart() {
     daemon.stop();
     node.set_load(101, |load| load.cpu = 0.1.into());
     fs::remove_file(node.path("run/vm-autoscale/state.json")).unwrap();
-    node.daemon()
-        .eventually("the change before is known", is_applied);
+    node.daemon().eventually("the change before is known", is_applied);
 }
 
 #[test]
@@ -173,11 +150,7 @@ fn the_state_file_gets_every_fifth_decision_and_the_last_one() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     let at = |state: serde_json::Value| {
-        state["at"]
-            .as_str()
-            .unwrap()
-            .parse::<jiff::Timestamp>()
-            .unwrap()
+        state["at"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap()
     };
     let mut written = Vec::new();
     eventually("the file is replaced twice", || {
@@ -185,13 +158,8 @@ fn the_state_file_gets_every_fifth_decision_and_the_last_one() {
         written.dedup();
         written.len() == 3
     });
-    assert!(
-        written[2].duration_since(written[0]).as_secs() >= 5,
-        "{written:?}"
-    );
-    daemon.eventually("the agent decides again", |state| {
-        at(state.clone()) > written[2]
-    });
+    assert!(written[2].duration_since(written[0]).as_secs() >= 5, "{written:?}");
+    daemon.eventually("the agent decides again", |state| at(state.clone()) > written[2]);
     daemon.stop();
     let last = serde_json::from_str(&node.read("run/vm-autoscale/state.json")).unwrap();
     assert!(at(last) > written[2]);
@@ -205,13 +173,7 @@ fn two_agents_never_run_on_one_node() {
     eventually("the first one runs", || daemon.log().contains("started"));
     let second = node.agent(["run"]);
     assert_eq!(second.code, Some(1));
-    assert!(
-        second
-            .stderr
-            .contains("another vm-autoscale runs on this node"),
-        "{}",
-        second.stderr
-    );
+    assert!(second.stderr.contains("another vm-autoscale runs on this node"), "{}", second.stderr);
 }
 
 #[test]
@@ -220,9 +182,7 @@ fn a_stop_waits_for_the_running_change() {
     node.write_config(QUICK);
     node.faults("- {command: qm, args: set --vcpus, do: delay, seconds: 3}\n");
     let daemon = node.daemon();
-    eventually("the change has begun", || {
-        code(&daemon, 101, "cpu") == "in_progress"
-    });
+    eventually("the change has begun", || code(&daemon, 101, "cpu") == "in_progress");
     let log = log_of(&node, daemon);
     eventually("the simulated VM has grown", || node.vm(101).vcpus > 1);
     let (applied, stopped) = (log.find("applied in"), log.find("stopped: SIGTERM"));
@@ -231,19 +191,11 @@ fn a_stop_waits_for_the_running_change() {
 
 #[test]
 fn a_steady_agent_starts_no_process_and_writes_nothing_to_etc_pve() {
-    let node = Node::with([Vm::new(101)
-        .cores(4)
-        .vcpus(2)
-        .cpu(1.5)
-        .set("balloon", 4096)
-        .set("shares", 0)]);
+    let node =
+        Node::with([Vm::new(101).cores(4).vcpus(2).cpu(1.5).set("balloon", 4096).set("shares", 0)]);
     node.write_config("check_interval: 1s\nprofiles:\n  default:\n    shrink: always\n    memory: {method: off}\n");
     let daemon = node.daemon();
-    let at = || {
-        daemon
-            .state()
-            .map(|state| state["at"].as_str().unwrap().to_owned())
-    };
+    let at = || daemon.state().map(|state| state["at"].as_str().unwrap().to_owned());
     let six_ticks = || {
         for _ in 0..6 {
             let before = at();
@@ -251,9 +203,7 @@ fn a_steady_agent_starts_no_process_and_writes_nothing_to_etc_pve() {
         }
     };
     six_ticks();
-    eventually("the VM has what it needs", || {
-        code(&daemon, 101, "cpu") == "fits"
-    });
+    eventually("the VM has what it needs", || code(&daemon, 101, "cpu") == "fits");
     let shared = || {
         let report = node.path("etc/pve/vm-autoscale/nodes/pve1.json");
         let written = |path: &std::path::Path| std::fs::metadata(path).unwrap().modified().unwrap();
@@ -279,10 +229,7 @@ fn in_recommend_mode_a_change_waits_for_the_admin_who_applies_it() {
     assert_eq!(node.vm(101).vcpus, 1);
     let screen = node.wide_status();
     assert!(screen.contains("the agent recommends"), "{screen}");
-    let applied = node
-        .agent(["apply", "101", "--only", "cpu"])
-        .succeeded()
-        .stdout;
+    let applied = node.agent(["apply", "101", "--only", "cpu"]).succeeded().stdout;
     assert!(applied.contains("applied in"), "{applied}");
     eventually("the VM has it", || node.vm(101).vcpus > 1);
 }
@@ -291,15 +238,9 @@ fn in_recommend_mode_a_change_waits_for_the_admin_who_applies_it() {
 fn a_fault_shows_no_secret_of_a_section_that_was_not_read() {
     let node = Node::with([Vm::new(101)]);
     let secret = "notify:\n  channels:\n    mail:\n      password: !Hunter2\n";
-    for config in [
-        format!("{secret}---\na: 1\n"),
-        format!("notify:\n\n\n\n{secret}"),
-    ] {
+    for config in [format!("{secret}---\na: 1\n"), format!("notify:\n\n\n\n{secret}")] {
         node.write_config(&config);
         let run = format!("{:?}", node.agent(["check-config"]));
-        assert!(
-            run.contains("tags such as") && !run.contains("Hunter2"),
-            "{run}"
-        );
+        assert!(run.contains("tags such as") && !run.contains("Hunter2"), "{run}");
     }
 }

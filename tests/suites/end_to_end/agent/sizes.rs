@@ -20,10 +20,8 @@ fn a_saturated_vm_gets_eight_cores_in_two_changes() {
         resource_state(&daemon, 101, "cpu")["allocation"] == 8.0
     });
     let log = log_of(&node, daemon);
-    let grows: Vec<&str> = log
-        .lines()
-        .filter(|l| l.contains("vCPUs") && l.contains("applied"))
-        .collect();
+    let grows: Vec<&str> =
+        log.lines().filter(|l| l.contains("vCPUs") && l.contains("applied")).collect();
     assert!((1..=2).contains(&grows.len()), "{log}");
     assert!(node.conf(101).contains("vcpus: 8"));
 }
@@ -33,10 +31,8 @@ fn a_saturated_vm_gets_eight_cores_in_two_changes() {
 fn a_vm_whose_vcpu_waits_for_a_busy_node_counts_as_full() {
     let vm = |id| Vm::new(id).cores(2).vcpus(1).cpu(2.0);
     let neighbours = [vm(102).tags(""), vm(103).tags("")];
-    let node = Node::shaped(
-        |scenario| scenario.node.cpus = 2,
-        neighbours.into_iter().chain([vm(101)]),
-    );
+    let node =
+        Node::shaped(|scenario| scenario.node.cpus = 2, neighbours.into_iter().chain([vm(101)]));
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("the agent wants more vCPUs for the VM", || {
@@ -49,25 +45,16 @@ fn a_vm_whose_vcpu_waits_for_a_busy_node_counts_as_full() {
 
 #[test]
 fn qemus_own_threads_get_a_higher_cpu_limit_but_no_vcpus() {
-    let vm = |id| {
-        Vm::new(id)
-            .cores(4)
-            .vcpus(4)
-            .cpu(0.05)
-            .load(|load| load.emulator_cpu = 2.0)
-    };
+    let vm = |id| Vm::new(id).cores(4).vcpus(4).cpu(0.05).load(|load| load.emulator_cpu = 2.0);
     let node = Node::with([vm(101), vm(102).set("cpulimit", 1)]);
     node.write_config(&format!("{QUICK}{GIVES_BACK}    memory: {{method: off}}\n"));
     let daemon = node.daemon();
-    eventually(
-        "one VM has one vCPU, and the other is not throttled",
-        || {
-            let need = resource_state(&daemon, 101, "cpu")["need"].as_f64();
-            node.vm(101).vcpus == 1
-                && need.is_some_and(|need| need < 0.5)
-                && node.vm(102).cpu_limit.is_none_or(|limit| limit > 2.0)
-        },
-    );
+    eventually("one VM has one vCPU, and the other is not throttled", || {
+        let need = resource_state(&daemon, 101, "cpu")["need"].as_f64();
+        node.vm(101).vcpus == 1
+            && need.is_some_and(|need| need < 0.5)
+            && node.vm(102).cpu_limit.is_none_or(|limit| limit > 2.0)
+    });
     node.set_load(101, |load| load.cpu = 4.0.into());
     eventually("the busy guest gets vCPUs", || node.vm(101).vcpus > 1);
 }
@@ -79,10 +66,7 @@ fn a_window_of_the_schedule_holds_while_it_is_open() {
     let usual = format!("{QUICK}{GIVES_BACK}    cpu: {{low: 60%}}\n");
     node.write_config(&format!("{usual}{always}"));
     let dry = node.agent(["run", "--once", "--dry-run"]);
-    assert!(
-        dry.stdout.contains("of the schedule's window always"),
-        "{dry:?}"
-    );
+    assert!(dry.stdout.contains("of the schedule's window always"), "{dry:?}");
     assert_eq!(node.vm(101).vcpus, 1);
     let daemon = node.daemon();
     eventually("the minimum of the window", || node.vm(101).vcpus == 4);
@@ -93,16 +77,11 @@ fn a_window_of_the_schedule_holds_while_it_is_open() {
     assert_eq!(window["name"], "always");
     let explained = node.agent(["explain", "101"]);
     assert!(
-        explained
-            .stdout
-            .contains("The schedule window always is open for another"),
+        explained.stdout.contains("The schedule window always is open for another"),
         "{explained:?}"
     );
     let checked = node.agent(["check-config", "--vm", "101"]);
-    assert!(
-        checked.stdout.contains("cpu.min 4; open until 00:00"),
-        "{checked:?}"
-    );
+    assert!(checked.stdout.contains("cpu.min 4; open until 00:00"), "{checked:?}");
     node.write_config(&usual);
     daemon.signal(Signal::SIGHUP);
     eventually("without it, VM 101 comes down", || node.vm(101).vcpus == 1);
@@ -115,9 +94,7 @@ fn a_calm_vm_shrinks_to_the_vcpus_that_it_uses() {
     let _daemon = node.daemon();
     eventually("VM 101 comes down", || node.vm(101).vcpus == 2);
     // PVE updates the configuration after QEMU has made the change.
-    eventually("the configuration follows", || {
-        node.conf(101).contains("vcpus: 2")
-    });
+    eventually("the configuration follows", || node.conf(101).contains("vcpus: 2"));
 }
 
 #[test]
@@ -143,9 +120,7 @@ fn a_vm_above_its_new_maximum_is_named_and_comes_down_only_as_its_need_falls() {
         );
     }
     daemon.signal(Signal::SIGHUP);
-    eventually("the maximum is in use", || {
-        resource_state(&daemon, 101, "cpu")["max"] == 4.0
-    });
+    eventually("the maximum is in use", || resource_state(&daemon, 101, "cpu")["max"] == 4.0);
     decides(&daemon, 8);
     assert!(node.vm(101).vcpus >= 6, "it keeps what it uses");
     node.set_load(101, |load| load.cpu = Curve::Constant(1.0));
@@ -157,14 +132,8 @@ fn a_maximum_below_the_need_of_a_vm_that_the_file_would_select_is_named() {
     let vm = Vm::new(102).tags("web").cores(8).vcpus(8).cpu(5.5);
     let node = Node::with([vm.memory(8192).uses_memory(5000.0)]);
     let limits = "{cpu: {max: 4}, memory: {max: 4GiB}}";
-    node.write_config(&format!(
-        "select: {{vms: [102]}}\nprofiles: {{default: {limits}}}\n"
-    ));
-    let needs = [
-        "VM 102 (vm102) needs 5.",
-        "cpu.max allows 4",
-        "memory.max allows 4 GiB",
-    ];
+    node.write_config(&format!("select: {{vms: [102]}}\nprofiles: {{default: {limits}}}\n"));
+    let needs = ["VM 102 (vm102) needs 5.", "cpu.max allows 4", "memory.max allows 4 GiB"];
     eventually("Proxmox VE and the guest tell what it needs", || {
         let checked = node.agent(["check-config", "--output-format", "json"]);
         let text = checked.json()["warnings"].to_string();
@@ -178,34 +147,16 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
     let node = Node::with([vm]);
     node.write_config(&format!("{QUICK}{}", crate::support::ALWAYS));
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        code(&daemon, 101, "memory") == "fits"
-    });
-    let ramp = Ramp {
-        from: 1200.0,
-        to: 4200.0,
-        over_s: 60.0,
-        after_s: 0.0,
-    };
+    eventually("the agent watches", || code(&daemon, 101, "memory") == "fits");
+    let ramp = Ramp { from: 1200.0, to: 4200.0, over_s: 60.0, after_s: 0.0 };
     node.set_load(101, |load| load.memory_mib = Curve::Ramp(ramp));
-    eventually("the balloon lets the guest have it", || {
-        node.vm(101).balloon_mib > 4700
-    });
-    eventually("the guest has free memory", || {
-        node.vm(101).available_mib > 100.0
-    });
+    eventually("the balloon lets the guest have it", || node.vm(101).balloon_mib > 4700);
+    eventually("the guest has free memory", || node.vm(101).available_mib > 100.0);
     assert_eq!(node.vm(101).oom_kills, 0);
     daemon.says("stored the options");
-    eventually("pvestatd skips the VM", || {
-        !node.conf(101).contains("balloon: ")
-    });
+    eventually("pvestatd skips the VM", || !node.conf(101).contains("balloon: "));
     let log = log_of(&node, daemon);
-    assert_eq!(
-        log.matches("stored the options before the first change: ")
-            .count(),
-        1,
-        "{log}"
-    );
+    assert_eq!(log.matches("stored the options before the first change: ").count(), 1, "{log}");
     let facts = node.read("etc/pve/vm-autoscale/vms/101.json");
     let facts: Value = serde_json::from_str(&facts).unwrap();
     assert_eq!(facts["baseline"]["balloon"], 2048);
@@ -214,25 +165,15 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
 
 #[test]
 fn memory_that_the_guest_does_not_need_is_returned_in_steps() {
-    let node = Node::with([Vm::new(101)
-        .memory(16384)
-        .balloon(7168)
-        .set("shares", 0)
-        .uses_memory(1200.0)]);
-    node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    memory: {{min: 1GiB, low: 60%}}\n"
-    ));
+    let node =
+        Node::with([Vm::new(101).memory(16384).balloon(7168).set("shares", 0).uses_memory(1200.0)]);
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    memory: {{min: 1GiB, low: 60%}}\n"));
     let daemon = node.daemon();
     // Each step takes two readings, which are five seconds apart.
     let three_minutes = Duration::from_secs(180);
-    eventually_within(three_minutes, "what is free goes back", || {
-        node.vm(101).balloon_mib < 3000
-    });
+    eventually_within(three_minutes, "what is free goes back", || node.vm(101).balloon_mib < 3000);
     let log = log_of(&node, daemon);
-    assert!(
-        log.matches("balloon").count() > 3,
-        "in bounded steps: {log}"
-    );
+    assert!(log.matches("balloon").count() > 3, "in bounded steps: {log}");
     assert_eq!(node.vm(101).oom_kills, 0);
     assert!(node.vm(101).available_mib > 256.0, "{:?}", node.vm(101));
 }
@@ -258,15 +199,9 @@ fn vms_that_are_not_ours_are_left_alone_with_their_reason() {
         (106, "not_executing"),
     ];
     for (vm, reason) in expected {
-        eventually(&format!("VM {vm} is {reason}"), || {
-            code(&daemon, vm, "cpu") == reason
-        });
+        eventually(&format!("VM {vm} is {reason}"), || code(&daemon, vm, "cpu") == reason);
     }
-    assert_eq!(
-        resource_state(&daemon, 105, "cpu"),
-        Value::Null,
-        "it did not opt in"
-    );
+    assert_eq!(resource_state(&daemon, 105, "cpu"), Value::Null, "it did not opt in");
     daemon.stop();
     for (vm, as_started) in [(101, 1), (104, 8), (105, 1), (106, 1)] {
         assert_eq!(node.vm(vm).vcpus, as_started, "VM {vm}");
@@ -280,16 +215,11 @@ fn a_full_node_grants_nothing_but_still_shrinks() {
             scenario.node.cpus = 8;
             scenario.node.base_cpu = 6.2;
         },
-        [
-            Vm::new(101).cores(8).vcpus(1).cpu(8.0),
-            Vm::new(102).cores(8).vcpus(6).cpu(0.2),
-        ],
+        [Vm::new(101).cores(8).vcpus(1).cpu(8.0), Vm::new(102).cores(8).vcpus(6).cpu(0.2)],
     );
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     let daemon = node.daemon();
     eventually("VM 102 gives back", || node.vm(102).vcpus < 6);
-    eventually("VM 101 waits for capacity", || {
-        code(&daemon, 101, "cpu") == "host_full"
-    });
+    eventually("VM 101 waits for capacity", || code(&daemon, 101, "cpu") == "host_full");
     assert_eq!(node.vm(101).vcpus, 1);
 }

@@ -9,10 +9,7 @@ use super::{code, log_of};
 
 #[test]
 fn a_vm_whose_monitor_always_misses_the_usual_limit_gets_memory() {
-    let vm = Vm::new(101)
-        .balloon(2048)
-        .set("shares", 0)
-        .uses_memory(1500.0);
+    let vm = Vm::new(101).balloon(2048).set("shares", 0).uses_memory(1500.0);
     let node = Node::with([vm.monitor(MonitorState::Slow)]);
     // `qm` waits for the monitor as long as on a real node.
     node.speed(1.0);
@@ -38,11 +35,7 @@ fn a_vcpu_that_the_guest_has_not_started_is_a_partial_change_also_during_a_boot(
         let name = format!("VM {vm} (vm{vm}): vCPUs 3 → 4");
         daemon.says(&name);
         let log = daemon.log();
-        assert!(
-            log.lines()
-                .any(|line| line.contains(&name) && line.contains("partial")),
-            "{log}"
-        );
+        assert!(log.lines().any(|line| line.contains(&name) && line.contains("partial")), "{log}");
     }
 }
 
@@ -56,9 +49,7 @@ fn a_container_whose_readings_are_all_late_grows_after_a_kill() {
         ("LD_PRELOAD", library("slow_files", node.root())),
         ("SLOW_FILE", "200/cgroup.events".into()),
     ]);
-    eventually("the container is measured", || {
-        code(&daemon, 200, "memory") == "keeps_size"
-    });
+    eventually("the container is measured", || code(&daemon, 200, "memory") == "keeps_size");
     // The agent sees only the counter of the kill, not the need that caused it.
     daemon.signal(Signal::SIGSTOP);
     node.load_ct(200, |load| load.memory_mib = 3000.0.into());

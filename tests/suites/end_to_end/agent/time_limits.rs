@@ -17,9 +17,7 @@ fn commands_end_if_etc_pve_begins_to_hang_while_they_work() {
         let file = node.path(file);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         hang(&file);
-        node.control(&Command::LeaveAlone {
-            files: vec!["etc/pve/.members".into()],
-        });
+        node.control(&Command::LeaveAlone { files: vec!["etc/pve/.members".into()] });
         let members = node.path("etc/pve/.members");
         let silent_writer = thread::spawn(move || {
             // This returns when the command has opened the file, after its first check of /etc/pve.
@@ -53,9 +51,7 @@ fn commands_end_and_name_the_file_if_only_one_file_of_etc_pve_hangs() {
     let ends = |words: &str, file: &str| {
         let node = Node::with([busy(101)]);
         node.write_config(QUICK);
-        node.control(&Command::LeaveAlone {
-            files: vec![file.into()],
-        });
+        node.control(&Command::LeaveAlone { files: vec![file.into()] });
         fs::create_dir_all(node.path(file).parent().unwrap()).unwrap();
         hang(&node.path(file));
         let run = node.agent(words.split(' '));
@@ -151,13 +147,9 @@ fn explain_ends_although_the_configuration_of_its_vm_hangs() {
     let node = Node::with([Vm::new(101), Vm::new(102).without("tags")]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
-    });
+    eventually("the agent watches", || !code(&daemon, 101, "cpu").is_empty());
     let file = "etc/pve/nodes/pve1/qemu-server/102.conf";
-    node.control(&Command::LeaveAlone {
-        files: vec![file.into()],
-    });
+    node.control(&Command::LeaveAlone { files: vec![file.into()] });
     hang(&node.path(file));
     let run = node.agent(["explain", "102"]);
     assert!(run.code.is_some(), "{run:?}");

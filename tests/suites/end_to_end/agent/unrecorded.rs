@@ -16,9 +16,7 @@ fn busy() -> Vm {
 
 /// Lets `fault` strike the first `qm set` of `option`.
 fn strike(node: &Node, option: &str, fault: &str) {
-    node.faults(&format!(
-        "- {{command: qm, args: set 101 --{option}, times: 1, {fault}}}\n"
-    ));
+    node.faults(&format!("- {{command: qm, args: set 101 --{option}, times: 1, {fault}}}\n"));
 }
 
 /// Starts an agent and waits until it has died with its `qm set` of `option`.
@@ -51,12 +49,7 @@ fn a_vm_keeps_growing_after_the_quorum_was_lost_during_a_plug() {
 
 #[test]
 fn the_configuration_gets_each_kind_of_size_that_a_killed_qm_did_not_write() {
-    let memory = |mib, used| {
-        Vm::new(101)
-            .memory(mib)
-            .without("balloon")
-            .uses_memory(used)
-    };
+    let memory = |mib, used| Vm::new(101).memory(mib).without("balloon").uses_memory(used);
     for (vm, line) in [
         (busy(), "vcpus: 3"),
         (busy().without("vcpus").cpu(0.1), "vcpus: 7"),
@@ -101,9 +94,7 @@ fn the_agent_writes_no_size_while_proxmox_holds_the_lock_of_the_vm() {
     die_at(&node, "vcpus", "unrecorded");
     let (_lock, before) = (node.lock_config(101), node.conf(101));
     let daemon = node.daemon();
-    eventually("the agent gives up for now", || {
-        daemon.log().contains("cannot lock")
-    });
+    eventually("the agent gives up for now", || daemon.log().contains("cannot lock"));
     assert_eq!(node.conf(101), before);
 }
 
@@ -118,9 +109,7 @@ fn a_size_that_an_admin_wrote_into_the_file_stays() {
     let lock = node.lock_config(101);
     node.set_conf(101, "vcpus", Some("1"));
     drop(lock);
-    eventually("the agent sees the edit", || {
-        daemon.log().contains("by hand")
-    });
+    eventually("the agent sees the edit", || daemon.log().contains("by hand"));
     node.agent(["release", "101"]);
     assert!(node.conf(101).contains("vcpus: 1\n"), "{}", node.conf(101));
 }
@@ -138,9 +127,7 @@ fn the_repair_yields_to_the_edits_of_an_admin() {
         let file = "etc/pve/nodes/pve1/qemu-server/101.conf";
         node.write(file, &node.conf(101).replace(old, new));
         let daemon = node.daemon();
-        eventually("the agent reverts its value", || {
-            daemon.log().contains("reverted")
-        });
+        eventually("the agent reverts its value", || daemon.log().contains("reverted"));
         assert!(node.conf(101).contains(stays), "{}", node.conf(101));
     }
 }
@@ -156,9 +143,7 @@ fn a_release_empties_a_balloon_that_the_configuration_never_had() {
     assert!(node.vm(101).balloon_mib < 4096);
     node.write_config(RECOMMENDS);
     all_is_as_it_was(&node, &before);
-    eventually("the guest has all memory", || {
-        node.vm(101).balloon_mib == 4096
-    });
+    eventually("the guest has all memory", || node.vm(101).balloon_mib == 4096);
 }
 
 #[test]
@@ -168,9 +153,7 @@ fn the_configuration_gets_a_cpu_limit_that_only_the_kernel_has() {
     die_at(&node, "cpulimit", "unrecorded");
     node.write_config(RECOMMENDS);
     let _daemon = node.daemon();
-    eventually("no value is pending", || {
-        !node.conf(101).contains("[PENDING]")
-    });
+    eventually("no value is pending", || !node.conf(101).contains("[PENDING]"));
     let line = format!("cpulimit: {}\n", node.vm(101).cpu_limit.unwrap());
     assert!(node.conf(101).contains(&line), "{}", node.conf(101));
 }

@@ -38,9 +38,7 @@ fn figure(daemon: &Daemon, pointer: &str) -> Value {
 fn decides_on(daemon: &Daemon) {
     let ticks = || figure(daemon, "/ticks/count").as_u64();
     let before = ticks();
-    eventually("the agent goes on deciding", || {
-        ticks() > before.map(|ticks| ticks + 2)
-    });
+    eventually("the agent goes on deciding", || ticks() > before.map(|ticks| ticks + 2));
 }
 
 pub(super) fn busy(vm: u32) -> Vm {
@@ -53,9 +51,7 @@ fn the_guests_of_a_booting_node_do_not_wait_for_an_agent_that_hangs() {
     node.write_config(QUICK);
     let socket = node.path("notify");
     let systemd = UnixDatagram::bind(&socket).unwrap();
-    systemd
-        .set_read_timeout(Some(Duration::from_secs(20)))
-        .unwrap();
+    systemd.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     node.write("lock-hangs", "");
     let _daemon = node.daemon_where([
         ("NOTIFY_SOCKET", socket),
@@ -65,11 +61,7 @@ fn the_guests_of_a_booting_node_do_not_wait_for_an_agent_that_hangs() {
     ]);
     let mut message = [0; 64];
     let length = systemd.recv(&mut message).unwrap();
-    assert_eq!(
-        &message[..length],
-        b"READY=1",
-        "the watchdog is not notified"
-    );
+    assert_eq!(&message[..length], b"READY=1", "the watchdog is not notified");
 }
 
 #[test]
@@ -80,9 +72,7 @@ fn a_process_whose_files_hang_costs_its_own_vm_alone() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("VM 101 has 4 vCPUs", || node.vm(101).vcpus == 4);
-    eventually("VM 102 is left alone", || {
-        code(&daemon, 102, "cpu") == "unreadable"
-    });
+    eventually("VM 102 is left alone", || code(&daemon, 102, "cpu") == "unreadable");
     decides_on(&daemon);
     // A read that is only slow is also counted for a moment.
     eventually("both processes are counted, and no other", || {
@@ -105,9 +95,7 @@ fn a_vm_grows_while_the_files_of_120_others_hang() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("VM 221 has 4 vCPUs", || node.vm(221).vcpus == 4);
-    eventually("the processes are counted", || {
-        figure(&daemon, "/silent/processes") == 120
-    });
+    eventually("the processes are counted", || figure(&daemon, "/silent/processes") == 120);
     assert!(log_of(&node, daemon).contains("stopped: SIGTERM"));
 }
 
@@ -126,18 +114,12 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
     for vm in [105, 106] {
         node.set_load(vm, |load| load.cpu = 4.0.into());
     }
-    eventually("VM 105 waits for a slot", || {
-        code(&daemon, 105, "cpu") == "waits_for_slot"
-    });
+    eventually("VM 105 waits for a slot", || code(&daemon, 105, "cpu") == "waits_for_slot");
     // The admin opts the VM out while it waits.
     node.set_conf(105, "tags", None);
     eventually("VM 106 has 4 vCPUs", || node.vm(106).vcpus == 4);
     let of_vm_105 = |argv: &Vec<String>| argv.iter().any(|word| word == "105");
-    assert!(
-        !node.commands_but_checks().iter().any(of_vm_105),
-        "{:?}",
-        node.commands()
-    );
+    assert!(!node.commands_but_checks().iter().any(of_vm_105), "{:?}", node.commands());
     eventually("the four that hang give their slots back", || {
         figure(&daemon, "/slots/waiting") == 4
     });
@@ -153,13 +135,9 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     let node = Node::with([busy(101)]);
     node.write_config("check_interval: 1s\nprofiles:\n  default: {mode: observe}\n");
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
-    });
+    eventually("the agent watches", || !code(&daemon, 101, "cpu").is_empty());
     hang(&node.path("etc/pve/.members"));
-    eventually("the agent knows", || {
-        figure(&daemon, "/silent/etc_pve") == true
-    });
+    eventually("the agent knows", || figure(&daemon, "/silent/etc_pve") == true);
     decides_on(&daemon);
     assert!(!resource_state(&daemon, 101, "cpu").is_null());
     for words in [
@@ -175,16 +153,10 @@ fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     ] {
         let run = node.agent(words.split(' '));
         assert_eq!(run.code, Some(1), "{words}: {run:?}");
-        assert!(
-            run.stderr.contains("has not answered for 3 s"),
-            "{words}: {run:?}"
-        );
+        assert!(run.stderr.contains("has not answered for 3 s"), "{words}: {run:?}");
     }
     let checked = node.agent(["check-config"]).succeeded();
-    assert!(
-        checked.stderr.contains("without the cluster's settings"),
-        "{checked:?}"
-    );
+    assert!(checked.stderr.contains("without the cluster's settings"), "{checked:?}");
     for words in ["release 101", "prepare 101 --yes", "pause --cluster"] {
         let run = node.agent(words.split(' '));
         assert!(matches!(run.code, Some(0 | 1 | 3)), "{words}: {run:?}");
@@ -235,9 +207,7 @@ fn vms_grow_and_the_agent_stops_while_each_write_to_the_disk_and_the_log_hangs()
     decides_on(&daemon);
     flags.iter().for_each(|flag| fs::write(flag, "").unwrap());
     node.set_load(101, |load| load.cpu = 4.0.into());
-    eventually("both VMs have 4 vCPUs", || {
-        node.vm(101).vcpus == 4 && node.vm(102).vcpus == 4
-    });
+    eventually("both VMs have 4 vCPUs", || node.vm(101).vcpus == 4 && node.vm(102).vcpus == 4);
     eventually("both kinds of writes hang", || {
         flags.iter().all(|flag| flag.metadata().unwrap().len() > 0)
     });
@@ -274,14 +244,10 @@ fn the_api_answers_while_the_control_groups_of_changing_containers_hang() {
     node.write_config(QUICK);
     node.faults("- {command: pct, args: set, do: delay, seconds: 5}\n");
     let daemon = node.daemon();
-    eventually("all changes have begun", || {
-        node.fired().lines().count() >= 3
-    });
+    eventually("all changes have begun", || node.fired().lines().count() >= 3);
     let files = containers.map(|id| format!("sys/fs/cgroup/lxc/{id}/cpu.max"));
     let files: Vec<_> = files.map(Into::into).collect();
-    node.control(&Command::LeaveAlone {
-        files: files.clone(),
-    });
+    node.control(&Command::LeaveAlone { files: files.clone() });
     files.iter().for_each(|file| hang(&node.root().join(file)));
     daemon.says("no answer within 10 s");
     node.set_load(101, |load| load.cpu = 4.0.into());
@@ -295,30 +261,19 @@ fn files_of_a_gigabyte_are_not_read_into_memory() {
     node.write_config(QUICK);
     let data = node.path("var/lib/vm-autoscale");
     fs::create_dir_all(data.join("spool")).unwrap();
-    for name in [
-        "pause.json",
-        "memory.json",
-        "spool/notify.jsonl",
-        "releases/101.json",
-    ] {
+    for name in ["pause.json", "memory.json", "spool/notify.jsonl", "releases/101.json"] {
         fs::create_dir_all(data.join(name).parent().unwrap()).unwrap();
         let file = fs::File::create(data.join(name)).unwrap();
         file.set_len(1 << 30).unwrap();
     }
     let daemon = node.daemon();
-    eventually(
-        "a file that nobody can read is a pause all the same",
-        || code(&daemon, 101, "cpu") == "paused",
-    );
+    eventually("a file that nobody can read is a pause all the same", || {
+        code(&daemon, 101, "cpu") == "paused"
+    });
     decides_on(&daemon);
     let highest = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
     let highest = highest.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kib: u64 = highest
-        .unwrap()
-        .trim()
-        .trim_end_matches(" kB")
-        .parse()
-        .unwrap();
+    let kib: u64 = highest.unwrap().trim().trim_end_matches(" kB").parse().unwrap();
     assert!(kib < 150 << 10, "{kib} KiB");
 }
 
@@ -327,16 +282,9 @@ fn the_metrics_answer_while_the_history_hangs() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 101, "cpu").is_empty()
-    });
+    eventually("the agent watches", || !code(&daemon, 101, "cpu").is_empty());
     hang(&node.path("var/lib/vm-autoscale/history.jsonl"));
     for _ in 0..2 {
-        assert!(
-            node.agent(["metrics"])
-                .succeeded()
-                .stdout
-                .contains("qemu/101")
-        );
+        assert!(node.agent(["metrics"]).succeeded().stdout.contains("qemu/101"));
     }
 }

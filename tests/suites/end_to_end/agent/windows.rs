@@ -24,9 +24,7 @@ fn a_start_of_the_agent_changes_no_ballooned_windows_and_a_scale_up_raises_no_ne
     node.write_config(QUICK);
     let daemon = node.daemon();
     for vm in [101, 102] {
-        eventually("the guest has enough", || {
-            code(&daemon, vm, "memory") == "fits"
-        });
+        eventually("the guest has enough", || code(&daemon, vm, "memory") == "fits");
         assert!(need(&daemon, vm) < Some(3800.0), "{:?}", need(&daemon, vm));
     }
     decides(&daemon, 6);
@@ -36,11 +34,7 @@ fn a_start_of_the_agent_changes_no_ballooned_windows_and_a_scale_up_raises_no_ne
     eventually("the guest grows", || node.vm(101).balloon_mib > 6144);
     for _ in 0..10 {
         decides(&daemon, 1);
-        assert!(
-            need(&daemon, 101) < Some(5800.0),
-            "{:?}",
-            need(&daemon, 101)
-        );
+        assert!(need(&daemon, 101) < Some(5800.0), "{:?}", need(&daemon, 101));
     }
     let log = log_of(&node, daemon);
     let changes = log.lines().filter(|line| line.contains(" → "));
@@ -83,28 +77,18 @@ fn windows_that_reads_files_is_not_under_pressure_but_gets_its_cache_back() {
     daemon.says("balloon 4 GiB → 6 GiB");
     assert_eq!(node.vm(101).balloon_mib, 4096);
     let log = log_of(&node, daemon);
-    assert!(
-        log.contains("cache") && !log.contains("under memory pressure"),
-        "{log}"
-    );
+    assert!(log.contains("cache") && !log.contains("under memory pressure"), "{log}");
 }
 
 #[test]
 fn windows_gets_dimms_beyond_its_balloon() {
     let vm = Vm::new(101).set("ostype", "win11").balloon(3072);
     let node = Node::with([vm.set("shares", 0).uses_memory(2000.0)]);
-    node.write_config(&format!(
-        "{QUICK}{}",
-        MORE_MEMORY.replace("{max", "{min: 5GiB, max")
-    ));
+    node.write_config(&format!("{QUICK}{}", MORE_MEMORY.replace("{max", "{min: 5GiB, max")));
     let daemon = node.daemon();
     daemon.says("memory 4 GiB → 5 GiB");
     let log = log_of(&node, daemon);
-    assert_eq!(
-        log.matches(" → ").count(),
-        log.matches("; applied").count(),
-        "{log}"
-    );
+    assert_eq!(log.matches(" → ").count(), log.matches("; applied").count(), "{log}");
     assert_eq!(node.vm(101).balloon_mib, 5120);
 }
 
@@ -115,9 +99,7 @@ fn without_its_balloon_service_windows_keeps_its_memory_and_the_service_is_named
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("the reason names the service", || {
-        resource_state(&daemon, 101, "memory")
-            .to_string()
-            .contains("BalloonService")
+        resource_state(&daemon, 101, "memory").to_string().contains("BalloonService")
     });
     let doctor = node.agent(["doctor", "101"]).stdout;
     assert!(doctor.contains("blnsvr.exe"), "{doctor}");
@@ -149,10 +131,7 @@ fn power_cycle(node: &Node) {
 #[test]
 fn windows_is_prepared_for_dimms_on_request_and_grows() {
     let node = Node::with([stock_windows()]);
-    node.write_config(&format!(
-        "{QUICK}{}",
-        BY_DIMMS.replace(", method: dimm", "")
-    ));
+    node.write_config(&format!("{QUICK}{}", BY_DIMMS.replace(", method: dimm", "")));
     let daemon = node.daemon();
     daemon.says("`memory.method: dimm` lets Windows grow");
     decides(&daemon, 3);
@@ -181,16 +160,10 @@ fn windows_that_boots_without_its_dimms_loses_memory_hotplug_for_good() {
     power_cycle(&node);
     daemon.says("Windows does not use its DIMMs, and has only 1 GiB");
     power_cycle(&node);
-    eventually("the guest has its memory", || {
-        node.vm(101).available_mib > 3000.0
-    });
+    eventually("the guest has its memory", || node.vm(101).available_mib > 3000.0);
     decides(&daemon, 6);
     let config = VmConfig::parse(&node.conf(101));
-    assert!(
-        !gets_memory_hotplug(&node) && !config.next().numa,
-        "{}",
-        daemon.log()
-    );
+    assert!(!gets_memory_hotplug(&node) && !config.next().numa, "{}", daemon.log());
     let doctor = node.agent(["doctor", "101"]).stdout;
     assert!(doctor.contains("has taken memory hotplug back"), "{doctor}");
 }
@@ -212,9 +185,7 @@ fn a_booting_windows_gets_no_warning() {
         let doctor = node.agent(["doctor", "101"]).stdout;
         assert!(doctor.contains("no fault found"), "{doctor}");
         node.behave(101, |guest| guest.balloon_service = true);
-        daemon.eventually("the range is known", |state| {
-            memory_range(state)["hindrance"].is_null()
-        });
+        daemon.eventually("the range is known", |state| memory_range(state)["hindrance"].is_null());
     };
     node.qm(["start", "101"]).succeeded();
     awaits_service();
@@ -235,28 +206,11 @@ fn windows_that_ignores_new_vcpus_is_offered_a_cpu_limit_and_no_udev_rule() {
     daemon.eventually("the range has the gap", |state| {
         state["vms"][0]["ranges"][0]["hindrance"]["code"] == "offline_vcpus"
     });
-    let commands = [
-        "doctor 101",
-        "status",
-        "explain 101",
-        "manage 101",
-        "prepare 101",
-    ];
+    let commands = ["doctor 101", "status", "explain 101", "manage 101", "prepare 101"];
     let screens = commands.map(|words| node.agent(words.split(' ')).stdout);
-    assert!(
-        screens[0].contains("--cpu-method cpulimit"),
-        "{}",
-        screens[0]
-    );
-    let state = daemon
-        .state()
-        .unwrap()
-        .to_string()
-        .replace("needs_udev_rule", "");
+    assert!(screens[0].contains("--cpu-method cpulimit"), "{}", screens[0]);
+    let state = daemon.state().unwrap().to_string().replace("needs_udev_rule", "");
     for screen in screens.into_iter().chain([state, log_of(&node, daemon)]) {
-        assert!(
-            !screen.contains("udev") && !screen.contains("qemu-guest-agent"),
-            "{screen}"
-        );
+        assert!(!screen.contains("udev") && !screen.contains("qemu-guest-agent"), "{screen}");
     }
 }

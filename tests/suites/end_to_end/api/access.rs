@@ -37,13 +37,7 @@ fn node() -> (Node, Daemon) {
 
 /// A request that a proxy passes on for the user with this header.
 pub(super) fn get(node: &Node, caller: &str, path: &str) -> HttpResponse {
-    ask_as(
-        node,
-        "GET",
-        path,
-        "",
-        &["X-Forwarded-For: 203.0.113.9", caller],
-    )
+    ask_as(node, "GET", path, "", &["X-Forwarded-For: 203.0.113.9", caller])
 }
 
 /// A request that the page of the user with this header sends.
@@ -96,36 +90,20 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
     assert_eq!(of_all_nodes["message"], "needs Sys.Audit on /");
     let hidden = get(&node, ALICE, "guests/qemu/103").body;
     let missing = get(&node, ALICE, "guests/qemu/999").body;
-    assert_eq!(
-        hidden["message"].as_str().unwrap().replace("103", "999"),
-        missing["message"]
-    );
+    assert_eq!(hidden["message"].as_str().unwrap().replace("103", "999"), missing["message"]);
     let seen = get(&node, ALICE, "guests").body;
-    let ids: Vec<&Value> = seen["data"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|vm| &vm["vmid"])
-        .collect();
+    let ids: Vec<&Value> = seen["data"].as_array().unwrap().iter().map(|vm| &vm["vmid"]).collect();
     assert_eq!(ids, [101, 102, 104]);
 
     let post = |caller: &str, path: &str, body: &str| send(&node, caller, "POST", path, body);
     let refused = post(ALICE, "guests/qemu/102/apply", "");
     assert_eq!(refused.status, 403, "{refused:?}");
-    assert_eq!(
-        refused.body["message"],
-        "needs VM.Config.CPU and VM.Config.Memory on /vms/102"
-    );
+    assert_eq!(refused.body["message"], "needs VM.Config.CPU and VM.Config.Memory on /vms/102");
     assert_eq!(post(CAROL, "node/pause", "").status, 403);
     assert_eq!(post(CAROL, "config/check", r#"{"text": ""}"#).status, 403);
     assert_eq!(post("X-Other: 1", "node/pause", "").status, 401);
-    let foreign = ask_as(
-        &node,
-        "POST",
-        "guests/qemu/101/apply",
-        "",
-        &["X-Forwarded-For: 1.2.3.4", ALICE],
-    );
+    let foreign =
+        ask_as(&node, "POST", "guests/qemu/101/apply", "", &["X-Forwarded-For: 1.2.3.4", ALICE]);
     assert_eq!(foreign.status, 400, "a page on another port: {foreign:?}");
     daemon.eventually("a scale-up is recommended", |state| {
         state["vms"][0]["cpu"]["recommended"].is_number()
@@ -134,26 +112,15 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
     assert_eq!(applied.status, 200, "{applied:?}");
     last_command(&node, "/by", "alice@pve");
     let session = get(&node, ALICE, "session?vmid=101").body;
-    let may = json!([
-        "apply cpu",
-        "apply memory",
-        "rightsize cpu",
-        "rightsize memory"
-    ]);
-    assert_eq!(
-        session["data"],
-        json!({ "user": "alice@pve", "node": "pve1", "may": may })
-    );
+    let may = json!(["apply cpu", "apply memory", "rightsize cpu", "rightsize memory"]);
+    assert_eq!(session["data"], json!({ "user": "alice@pve", "node": "pve1", "may": may }));
     assert_eq!(
         get(&node, CAROL, "session").body["data"]["may"],
         json!(["status", "cluster status"])
     );
     assert_eq!(get(&node, "X-Other: 1", "session").status, 401);
     let log = daemon.log();
-    assert!(
-        !log.contains("c2ln") && !log.contains("11111111"),
-        "a credential is in the log"
-    );
+    assert!(!log.contains("c2ln") && !log.contains("11111111"), "a credential is in the log");
 }
 
 /// The event stream of the user with this header, after its first decision.
@@ -214,9 +181,7 @@ fn a_withdrawn_right_ends_changes_at_once_and_reading_after_10_s() {
     // The last event is about VM 101, and an earlier one takes its place.
     let last = get(&node, CAROL, "events?last=1").body;
     assert_eq!(last["data"].as_array().unwrap().len(), 1, "{last}");
-    eventually("alice no longer sees VM 101", || {
-        ids(ALICE, "guests", "/data") == [102, 104]
-    });
+    eventually("alice no longer sees VM 101", || ids(ALICE, "guests", "/data") == [102, 104]);
     hint(101);
     hint(102);
     assert_eq!(next(&mut stream, "command").1["vm"]["id"], 102);
@@ -261,9 +226,7 @@ fn without_an_answer_of_proxmox_ve_only_root_has_access_and_the_agent_still_deci
         assert_eq!(ask(&node, "GET", "guests/qemu/101", "").status, 200, "root");
     }
     let log = || daemon.log();
-    eventually("an admin hears of it", || {
-        log().contains("only root can use the agent's API")
-    });
+    eventually("an admin hears of it", || log().contains("only root can use the agent's API"));
     daemon.eventually("the failures are counted", |state| {
         state["agent"]["figures"]["failures"]["pvedaemon"].is_object()
     });
@@ -277,24 +240,11 @@ fn without_an_answer_of_proxmox_ve_only_root_has_access_and_the_agent_still_deci
 fn an_address_with_repeated_failed_logins_is_refused_without_a_check() {
     let (node, _daemon) = node();
     let tries: Vec<u16> = (0..12)
-        .map(|n| {
-            get(
-                &node,
-                &format!("Authorization: PVEAPIToken=eve@pve!x={n}"),
-                "guests",
-            )
-            .status
-        })
+        .map(|n| get(&node, &format!("Authorization: PVEAPIToken=eve@pve!x={n}"), "guests").status)
         .collect();
     assert_eq!(tries[..10], [401; 10]);
     assert_eq!(tries[10..], [429; 2]);
-    let elsewhere = ask_as(
-        &node,
-        "GET",
-        "guests",
-        "",
-        &["X-Forwarded-For: 203.0.113.10", ALICE],
-    );
+    let elsewhere = ask_as(&node, "GET", "guests", "", &["X-Forwarded-For: 203.0.113.10", ALICE]);
     assert_eq!(elsewhere.status, 200, "another address");
 }
 

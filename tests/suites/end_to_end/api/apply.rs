@@ -58,11 +58,7 @@ fn apply_does_not_use_an_old_decision() {
 
 #[test]
 fn a_guest_with_offline_memory_keeps_the_recommended_size() {
-    let vm = Vm::new(101)
-        .memory(2048)
-        .balloon(2048)
-        .set("shares", 0)
-        .uses_memory(1700.0);
+    let vm = Vm::new(101).memory(2048).balloon(2048).set("shares", 0).uses_memory(1700.0);
     let node = Node::with([vm]);
     node.behave(101, |guest| guest.onlines_memory = false);
     let configure = |own: &str| node.write_config(&format!("{QUICK}vms: {{101: {{{own}}}}}\n"));
@@ -73,9 +69,7 @@ fn a_guest_with_offline_memory_keeps_the_recommended_size() {
     assert_eq!(ask(&node, "POST", "node/reload", "").status, 200);
     node.set_load(101, |load| load.memory_mib = 200.0.into());
     let becomes_the_maximum = |field: &str| {
-        daemon.eventually(field, |state| {
-            state["vms"][0]["memory"][field].as_f64() == Some(1792.0)
-        });
+        daemon.eventually(field, |state| state["vms"][0]["memory"][field].as_f64() == Some(1792.0));
     };
     becomes_the_maximum("recommended");
     let applied = node.agent(["apply", "101"]).succeeded().stdout;

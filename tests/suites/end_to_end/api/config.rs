@@ -46,11 +46,7 @@ fn settings_are_replaced_by_root_only_and_only_those_that_the_caller_read() {
     assert_eq!(lost.body["data"]["digest"], now["cluster"]["digest"]);
     assert_eq!(put("", &now["cluster"]["digest"]).status, 200);
     let command = last_command(&node, "/order/command", "configure");
-    assert_eq!(
-        command["order"]["text"],
-        Value::Null,
-        "no record keeps the text"
-    );
+    assert_eq!(command["order"]["text"], Value::Null, "no record keeps the text");
 }
 
 #[test]
@@ -78,21 +74,12 @@ fn only_root_writes_settings_regardless_of_the_rights_in_proxmox_ve() {
         "notify:\n  channels:\n    phone: {type: gotify, url: \"https://g.example\", token: hidden}\n",
     );
     let get = |caller: &str| {
-        let answer = ask_as(
-            &node,
-            "GET",
-            "config",
-            "",
-            &["X-Forwarded-For: 203.0.113.9", caller],
-        );
+        let answer = ask_as(&node, "GET", "config", "", &["X-Forwarded-For: 203.0.113.9", caller]);
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.body.to_string()
     };
     let shown = get("Cookie: PVEAuthCookie=PVE:carol@pve:6B0E1F61::c2ln");
-    assert!(
-        !shown.contains("hidden") && shown.contains("\"text\":null"),
-        "{shown}"
-    );
+    assert!(!shown.contains("hidden") && shown.contains("\"text\":null"), "{shown}");
     let shown = get("Cookie: PVEAuthCookie=PVE:root@pam:6B0E1F5D::c2ln");
     assert!(shown.contains("token: hidden"), "{shown}");
     fs::remove_file(node.path(FILE)).unwrap();

@@ -31,13 +31,9 @@ pub(super) fn check(method: &str, path: &str, status: u16, body: &Value) {
     let problem = json!({"$ref": "#/components/schemas/problem"});
     let validator = validator(schema(method, path, status).unwrap_or(problem));
     let faults = validator.iter_errors(body);
-    let faults: Vec<String> = faults
-        .map(|fault| format!("{}: {fault}", fault.instance_path()))
-        .collect();
-    assert!(
-        faults.is_empty(),
-        "{method} {path}, {status}: {faults:#?}\n{body}"
-    );
+    let faults: Vec<String> =
+        faults.map(|fault| format!("{}: {fault}", fault.instance_path())).collect();
+    assert!(faults.is_empty(), "{method} {path}, {status}: {faults:#?}\n{body}");
 }
 
 /// The validator of `schema`. It is built once, because that takes longer than a request.

@@ -14,10 +14,8 @@ const HINTS: &str = "guests/qemu/101/hints";
 
 /// VM 101 needs only one of its eight cores; 102 does not run.
 fn calm() -> (Node, Daemon) {
-    let node = Node::with([
-        Vm::new(101).name("web").cores(8).vcpus(1).cpu(0.2),
-        Vm::new(102).stopped(),
-    ]);
+    let node =
+        Node::with([Vm::new(101).name("web").cores(8).vcpus(1).cpu(0.2), Vm::new(102).stopped()]);
     node.write_config(QUICK);
     let daemon = node.daemon();
     decided(&daemon);
@@ -26,9 +24,7 @@ fn calm() -> (Node, Daemon) {
 
 /// The code of the reason for the CPU of VM 101.
 fn reason(state: &Value) -> &str {
-    state["vms"][0]["cpu"]["reason"]["code"]
-        .as_str()
-        .unwrap_or_default()
+    state["vms"][0]["cpu"]["reason"]["code"].as_str().unwrap_or_default()
 }
 
 #[test]
@@ -37,10 +33,7 @@ fn a_hint_is_followed_explained_and_kept_over_a_restart_until_it_is_withdrawn() 
     let words = ["hint", "101", "--cpu", "6", "--for", "1h"];
     let hint = words.into_iter().chain(["--reason", "nightly build"]);
     let output = node.agent(hint).succeeded().stdout;
-    assert!(
-        output.contains("VM 101 gets at least 6 cores for"),
-        "{output}"
-    );
+    assert!(output.contains("VM 101 gets at least 6 cores for"), "{output}");
     eventually("the VM has them", || node.vm(101).vcpus == 6);
     let asked = "root@pam asks for at least 6 cores (“nightly build”)";
     eventually("explain names the hint", || {
@@ -93,10 +86,7 @@ fn a_request_with_a_key_is_followed_once() {
         ask_as(&node, "POST", HINTS, &body, &["Idempotency-Key: build 7"])
     };
     let first = send(3);
-    assert_eq!(
-        first.body["data"]["hints"][0]["at_least"],
-        json!({"cpu": 3.0})
-    );
+    assert_eq!(first.body["data"]["hints"][0]["at_least"], json!({"cpu": 3.0}));
     node.agent(["hint", "101", "--withdraw"]).succeeded();
     eventually("the hint is gone", || {
         ask(&node, "GET", HINTS, "").body["data"]["hints"] == json!([])
@@ -117,17 +107,12 @@ fn a_hint_that_the_agent_cannot_follow_is_refused_with_the_reason() {
     let (node, _daemon) = calm();
     let elsewhere = "memory: 1024\ntags: autoscale\n";
     node.write("etc/pve/nodes/pve2/qemu-server/103.conf", elsewhere);
-    eventually("Proxmox VE lists VM 103", || {
-        node.read("etc/pve/.vmlist").contains("\"103\"")
-    });
+    eventually("Proxmox VE lists VM 103", || node.read("etc/pve/.vmlist").contains("\"103\""));
     let refused = |vm: u32, fields: Value, status: u16, why: &str| {
         let path = format!("guests/qemu/{vm}/hints");
         let answer = ask(&node, "POST", &path, &fields.to_string());
         let text = answer.body["message"].as_str().unwrap_or_default();
-        assert!(
-            answer.status == status && text.contains(why),
-            "{fields}: {answer:?}"
-        );
+        assert!(answer.status == status && text.contains(why), "{fields}: {answer:?}");
     };
     refused(101, json!({"cpu": 9, "for": 60}), 400, "at most 8 cores");
     refused(101, json!({"cpu": 2, "for": 90_000}), 400, "up to 24 h");
@@ -146,12 +131,7 @@ fn a_hint_that_the_agent_cannot_follow_is_refused_with_the_reason() {
         let fields = json!({"cpu": 1, "for": 60, "name": name.to_string()});
         assert_eq!(ask(&node, "POST", HINTS, &fields.to_string()).status, 200);
     }
-    refused(
-        101,
-        json!({"cpu": 1, "for": 60}),
-        409,
-        "has 8 hints already",
-    );
+    refused(101, json!({"cpu": 1, "for": 60}), 409, "has 8 hints already");
     assert_eq!(node.vm(101).vcpus, 1);
 }
 
@@ -182,10 +162,7 @@ fn an_alert_is_a_hint_until_it_is_resolved_and_needs_the_rights_of_one() {
     let kept = ask(&node, "GET", HINTS, "").body;
     let hints = kept["data"]["hints"].as_array().unwrap();
     assert_eq!(hints.len(), 1, "{kept}");
-    assert_eq!(
-        (&hints[0]["by"], &hints[0]["reason"]),
-        (&json!("alice@pve!ci"), &json!("Queue"))
-    );
+    assert_eq!((&hints[0]["by"], &hints[0]["reason"]), (&json!("alice@pve!ci"), &json!("Queue")));
     assert_eq!(alert(&node, "firing", &[102]).status, 404);
 
     assert_eq!(alert(&node, "resolved", &[101]).status, 200);
@@ -280,9 +257,7 @@ fn the_sender_is_asked_to_repeat_alerts_beyond_the_rate_limit() {
 fn signed(node: &Node, text: &str) -> String {
     node.write("signed", text);
     let mut process = Process::new("openssl");
-    process
-        .args(["dgst", "-sha256", "-hmac", "top secret"])
-        .arg(node.path("signed"));
+    process.args(["dgst", "-sha256", "-hmac", "top secret"]).arg(node.path("signed"));
     let output = Run::execute(process, "openssl").succeeded().stdout;
     output.split_whitespace().last().unwrap().to_owned()
 }
@@ -298,11 +273,8 @@ fn a_signed_request_gives_the_hint_of_its_hook_once() {
     decided(&daemon);
     let body = r#"{"action": "queued"}"#;
     let send = |name: &str, body: &str, headers: &[&str]| {
-        let all: Vec<&str> = headers
-            .iter()
-            .copied()
-            .chain(["X-Forwarded-For: 203.0.113.9"])
-            .collect();
+        let all: Vec<&str> =
+            headers.iter().copied().chain(["X-Forwarded-For: 203.0.113.9"]).collect();
         ask_as(&node, "POST", &format!("hooks/{name}"), body, &all)
     };
     let header = format!("X-Hub-Signature-256: sha256={}", signed(&node, body));
@@ -325,16 +297,10 @@ fn a_signed_request_gives_the_hint_of_its_hook_once() {
     });
 
     node.agent(["hint", "101", "--withdraw"]).succeeded();
-    assert_eq!(
-        send("ci", body, &[&header]).body["data"]["hints"],
-        json!([])
-    );
+    assert_eq!(send("ci", body, &[&header]).body["data"]["hints"], json!([]));
     let time = clock::now().as_millis() / 1000;
     let stamp = format!("X-Timestamp: {time}");
-    let header = format!(
-        "X-Signature-256: {}",
-        signed(&node, &format!("{time}.{body}"))
-    );
+    let header = format!("X-Signature-256: {}", signed(&node, &format!("{time}.{body}")));
     let again = send("ci", body, &[&stamp, &header]);
     assert_eq!(again.body["data"]["hints"][0]["by"], "hook ci", "{again:?}");
     let log = daemon.log();
@@ -350,17 +316,9 @@ fn the_possible_part_of_a_hint_is_stored_and_the_other_is_named() {
         let vm = &state["vms"][0];
         vm["cpu"]["reason"]["code"] == "no_lever" && vm["memory"]["max"] == 8192.0
     });
-    let run = node
-        .agent(["hint", "101", "--cpu", "4", "--memory", "6GiB"])
-        .succeeded();
-    assert!(
-        run.stdout.contains("at least 6 GiB") && !run.stdout.contains("cores"),
-        "{run:?}"
-    );
-    assert!(
-        run.stderr.contains("a part of the hint is not stored"),
-        "{run:?}"
-    );
+    let run = node.agent(["hint", "101", "--cpu", "4", "--memory", "6GiB"]).succeeded();
+    assert!(run.stdout.contains("at least 6 GiB") && !run.stdout.contains("cores"), "{run:?}");
+    assert!(run.stderr.contains("a part of the hint is not stored"), "{run:?}");
     let run = node.agent(["hint", "101", "--cpu", "4", "--memory", "9GiB"]);
     assert_eq!(run.code, Some(1), "{run:?}");
 }

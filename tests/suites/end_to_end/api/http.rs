@@ -99,18 +99,12 @@ fn read(mut stream: UnixStream) -> String {
 
 fn parse(whole: &str) -> HttpResponse {
     let (status, text) = split(whole);
-    HttpResponse {
-        status,
-        body: serde_json::from_str(text).unwrap_or(Value::Null),
-    }
+    HttpResponse { status, body: serde_json::from_str(text).unwrap_or(Value::Null) }
 }
 
 /// The status and the body.
 fn split(whole: &str) -> (u16, &str) {
     let (head, body) = whole.split_once("\r\n\r\n").unwrap_or((whole, ""));
-    let status = head
-        .split(' ')
-        .nth(1)
-        .and_then(|status| status.parse().ok());
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.unwrap_or(0), body)
 }

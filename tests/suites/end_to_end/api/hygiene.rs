@@ -16,10 +16,7 @@ use crate::support::{Node, Run, Scratch, Vm, eventually};
 fn routes() -> BTreeMap<String, Vec<&'static str>> {
     let mut paths: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (method, path) in vm_autoscale_api::routes() {
-        paths
-            .entry(path.replace("{kind}/{vmid}", "qemu/101"))
-            .or_default()
-            .push(method);
+        paths.entry(path.replace("{kind}/{vmid}", "qemu/101")).or_default().push(method);
     }
     paths
 }
@@ -100,10 +97,7 @@ fn a_path_must_match_exactly_and_a_refused_method_names_the_allowed_ones() {
     connection.write_all(request.as_bytes()).unwrap();
     let response = std::io::read_to_string(connection).unwrap();
     assert!(response.starts_with("HTTP/1.1 405"), "{response}");
-    assert!(
-        response.contains("allow: GET, PUT, DELETE\r\n"),
-        "{response}"
-    );
+    assert!(response.contains("allow: GET, PUT, DELETE\r\n"), "{response}");
 }
 
 #[test]
@@ -114,9 +108,7 @@ fn a_large_or_broken_header_and_a_slow_sender_are_cut_off_and_the_tick_goes_on()
     decided(&daemon);
     // Two clients that never finish: one its header, one its body.
     let mut slow_header = connect(&node);
-    slow_header
-        .write_all(b"POST /api/v1/node/pause HT")
-        .unwrap();
+    slow_header.write_all(b"POST /api/v1/node/pause HT").unwrap();
     let mut slow_body = connect(&node);
     let begun = head("POST", "node/pause", 20) + "{\"reason\"";
     slow_body.write_all(begun.as_bytes()).unwrap();
@@ -127,9 +119,7 @@ fn a_large_or_broken_header_and_a_slow_sender_are_cut_off_and_the_tick_goes_on()
     let _ = large.write_all(request.as_bytes());
     assert_eq!(answer(large).status, 431);
     let mut garbage = connect(&node);
-    garbage
-        .write_all(b"\x16\x03\x01\x02\x00 no HTTP\r\n\r\n")
-        .unwrap();
+    garbage.write_all(b"\x16\x03\x01\x02\x00 no HTTP\r\n\r\n").unwrap();
     assert_eq!(answer(garbage).status, 400);
 
     // Both clients hang, and the agent still decides.
@@ -140,10 +130,7 @@ fn a_large_or_broken_header_and_a_slow_sender_are_cut_off_and_the_tick_goes_on()
     }
     let mut rest = Vec::new();
     let _ = slow_header.read_to_end(&mut rest);
-    assert!(
-        rest.is_empty() || rest.starts_with(b"HTTP/1.1 408"),
-        "{rest:?}"
-    );
+    assert!(rest.is_empty() || rest.starts_with(b"HTTP/1.1 408"), "{rest:?}");
     let late = answer(slow_body);
     assert_eq!((late.status, &late.body["code"]), (408, &"timeout".into()));
     assert_eq!(daemon.state().unwrap()["pause"], serde_json::Value::Null);
@@ -179,10 +166,7 @@ fn another_user_is_refused_by_the_file_mode_and_by_the_agent() {
     assert_eq!(mode(&socket), 0o660);
     assert!(fs::metadata(&socket).unwrap().file_type().is_socket());
     // Open the way to the socket, so that the agent itself has to refuse.
-    for path in socket
-        .ancestors()
-        .take_while(|path| path.starts_with(node.root()))
-    {
+    for path in socket.ancestors().take_while(|path| path.starts_with(node.root())) {
         let open = mode(path) | if path == socket { 0o666 } else { 0o111 };
         fs::set_permissions(path, fs::Permissions::from_mode(open)).unwrap();
     }
@@ -215,17 +199,9 @@ fn the_socket_replaces_a_stale_one_goes_with_the_agent_and_no_second_agent_takes
     let daemon = node.daemon();
     decided(&daemon);
     assert_eq!(ask(&node, "GET", "health", "").status, 200);
-    for arguments in [
-        vec!["run"],
-        vec!["run", "--once"],
-        vec!["run", "--once", "--dry-run"],
-    ] {
+    for arguments in [vec!["run"], vec!["run", "--once"], vec!["run", "--once", "--dry-run"]] {
         node.agent(arguments);
-        assert_eq!(
-            ask(&node, "GET", "health", "").status,
-            200,
-            "still the first"
-        );
+        assert_eq!(ask(&node, "GET", "health", "").status, 200, "still the first");
     }
     assert!(daemon.stop().success());
     assert!(!socket.exists());
@@ -244,10 +220,7 @@ fn a_user_who_may_not_read_the_files_of_the_agent_is_advised_to_be_root() {
         // The open file lets another user start the program, whatever the modes of its directories are.
         let program = std::fs::File::open(env!("CARGO_BIN_EXE_vm-autoscale")).unwrap();
         let mut command = std::process::Command::new("/proc/self/fd/0");
-        command
-            .stdin(program)
-            .args(["trends", "101", "--root"])
-            .arg(root.path());
+        command.stdin(program).args(["trends", "101", "--root"]).arg(root.path());
         if nix::unistd::geteuid().is_root() {
             command.uid(65534);
         }

@@ -38,18 +38,12 @@ fn a_user_limits_a_vm_and_never_exceeds_what_the_administrator_allows() {
     let set = as_alice(&node, "PUT", LIMITS, &json!({"cpu": {"max": 6}}));
     assert_eq!(set.status, 200, "{set:?}");
     let limit = &set.body["data"]["limits"]["cpu"];
-    assert_eq!(
-        (limit["max"].as_f64(), &limit["by"]),
-        (Some(6.0), &json!("alice@pve!ci"))
-    );
+    assert_eq!((limit["max"].as_f64(), &limit["by"]), (Some(6.0), &json!("alice@pve!ci")));
     daemon.eventually("the limit is valid", |state| max(state) == Some(6.0));
     node.set_load(101, |load| load.cpu = 8.0.into());
     eventually("the VM grows up to the limit", || node.vm(101).vcpus == 6);
     let text = node.agent(["explain", "101"]).stdout;
-    assert!(
-        text.contains("Limits by alice@pve!ci: at most 6 cores"),
-        "{text}"
-    );
+    assert!(text.contains("Limits by alice@pve!ci: at most 6 cores"), "{text}");
     let command = last_command(&node, "/order/command", "limit");
     assert_eq!(command["by"], "alice@pve!ci");
 
@@ -61,15 +55,10 @@ fn a_user_limits_a_vm_and_never_exceeds_what_the_administrator_allows() {
     let narrower = ALLOW.replace("2..6", "2..4");
     node.write_config(&format!("{QUICK}{narrower}"));
     assert_eq!(ask(&node, "POST", "node/reload", "").status, 200);
-    daemon.eventually("the limit follows the narrower range", |state| {
-        max(state) == Some(4.0)
-    });
+    daemon.eventually("the limit follows the narrower range", |state| max(state) == Some(4.0));
 
     let text = node.agent(["limits", "101", "--remove"]).succeeded().stdout;
-    assert!(
-        text.contains("VM 101 has the limits of the configuration"),
-        "{text}"
-    );
+    assert!(text.contains("VM 101 has the limits of the configuration"), "{text}");
     daemon.eventually("the configuration decides", |state| max(state) == Some(8.0));
 }
 
@@ -79,10 +68,7 @@ fn a_limit_of_root_is_valid_until_its_end() {
     let words = ["limits", "101", "--cpu", "..3", "--for", "1h"];
     let text = node.agent(words).succeeded().stdout;
     assert!(text.contains("CPU: at most 3 cores, until "), "{text}");
-    assert!(
-        text.contains("Users can set cpu.max from 2 cores to 6 cores"),
-        "{text}"
-    );
+    assert!(text.contains("Users can set cpu.max from 2 cores to 6 cores"), "{text}");
     daemon.eventually("the limit is valid", |state| max(state) == Some(3.0));
     // As if the hour had passed.
     let file = "etc/pve/vm-autoscale/users/101.json";
@@ -114,9 +100,7 @@ fn limits_that_are_not_allowed_are_refused_with_the_reason() {
     let (node, daemon) = calm();
     let elsewhere = "memory: 1024\ntags: autoscale\n";
     node.write("etc/pve/nodes/pve2/qemu-server/103.conf", elsewhere);
-    eventually("Proxmox VE lists VM 103", || {
-        node.read("etc/pve/.vmlist").contains("\"103\"")
-    });
+    eventually("Proxmox VE lists VM 103", || node.read("etc/pve/.vmlist").contains("\"103\""));
     let check = |answer: HttpResponse, status: u16, why: &str| {
         let text = answer.body["message"].as_str().unwrap_or_default();
         assert!(answer.status == status && text.contains(why), "{answer:?}");
@@ -138,11 +122,7 @@ fn limits_that_are_not_allowed_are_refused_with_the_reason() {
     let fields = json!({"cpu": {"max": 3}});
     let of = |vm: u32| format!("guests/qemu/{vm}/limits");
     // Her token has no permission on VM 102.
-    check(
-        as_alice(&node, "PUT", &of(102), &fields),
-        404,
-        "is not managed",
-    );
+    check(as_alice(&node, "PUT", &of(102), &fields), 404, "is not managed");
     let fields = fields.to_string();
     check(ask(&node, "PUT", &of(103), &fields), 409, "is on node pve2");
     check(ask(&node, "PUT", &of(999), &fields), 404, "is not managed");
@@ -154,11 +134,8 @@ fn limits_that_are_not_allowed_are_refused_with_the_reason() {
 #[ignore = "slow: .ci/run runs it"]
 fn no_sequence_of_commands_of_a_user_removes_what_root_has_set() {
     let (node, daemon) = calm();
-    for line in [
-        "manage 102 --memory ..3GiB",
-        "limits 102 --cpu ..3",
-        "hint 102 --cpu 1 --for 2h",
-    ] {
+    for line in ["manage 102 --memory ..3GiB", "limits 102 --cpu ..3", "hint 102 --cpu 1 --for 2h"]
+    {
         node.agent(line.split(' ')).succeeded();
     }
     let of_root = || {

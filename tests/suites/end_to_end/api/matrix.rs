@@ -74,33 +74,15 @@ fn every_route_judges_every_caller() {
     node.write_config(RECOMMEND);
     let daemon = node.daemon();
     decided(&daemon);
-    let refused = |caller, order| Row {
-        caller,
-        vm: 101,
-        of_vm: &[401],
-        of_node: &[401],
-        order,
-    };
+    let refused = |caller, order| Row { caller, vm: 101, of_vm: &[401], of_node: &[401], order };
     let rows = [
         refused(NOBODY, &[401]),
         refused(WRONG, &[401]),
         refused(HALF, &[401]),
         // A user without access to a VM does not even learn that the VM exists.
-        Row {
-            caller: ALICE,
-            vm: 103,
-            of_vm: &[404],
-            of_node: &[403],
-            order: &[403, 404],
-        },
+        Row { caller: ALICE, vm: 103, of_vm: &[404], of_node: &[403], order: &[403, 404] },
         // Alice may see this VM but not change it. Samples come after a minute.
-        Row {
-            caller: ALICE,
-            vm: 102,
-            of_vm: &[200, 404, 503],
-            of_node: &[403],
-            order: &[403],
-        },
+        Row { caller: ALICE, vm: 102, of_vm: &[200, 404, 503], of_node: &[403], order: &[403] },
     ];
     for (address, row) in rows.iter().enumerate() {
         for (count, (method, template)) in vm_autoscale_api::routes().enumerate() {
@@ -120,25 +102,15 @@ fn every_route_judges_every_caller() {
                 _ => row.order,
             };
             let caller = row.caller;
-            assert!(
-                expected.contains(&got),
-                "{method} {path}, {caller}: {got}, not {expected:?}"
-            );
+            assert!(expected.contains(&got), "{method} {path}, {caller}: {got}, not {expected:?}");
         }
     }
     for (method, template) in vm_autoscale_api::routes().filter(|(method, _)| *method == "GET") {
         let path = template.replace("{kind}/{vmid}", "qemu/101");
         let got = status(&node, method, &path, ROOT, 99);
-        assert!(
-            [200, 404, 503].contains(&got),
-            "{method} {path}, root@pam: {got}"
-        );
+        assert!([200, 404, 503].contains(&got), "{method} {path}, root@pam: {got}");
     }
-    assert_eq!(
-        daemon.state().unwrap()["pause"],
-        serde_json::Value::Null,
-        "nothing was done"
-    );
+    assert_eq!(daemon.state().unwrap()["pause"], serde_json::Value::Null, "nothing was done");
     let history = node.agent(["history"]).succeeded().stdout;
     assert!(!history.contains("alice"), "{history}");
 }

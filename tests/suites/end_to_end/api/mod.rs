@@ -1,10 +1,6 @@
 //! Tests of the agent's API: the real program on a simulated node, asked on its socket and by its own command line.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod access;
 mod apply;
@@ -53,10 +49,7 @@ fn last_command(node: &Node, place: &str, value: impl Into<Value>) -> Value {
     let what = format!("the last command has {value} at {place}");
     let mut last = Value::Null;
     eventually(&what, || {
-        let events = node
-            .agent(["history", "--output-format", "json"])
-            .succeeded()
-            .json();
+        let events = node.agent(["history", "--output-format", "json"]).succeeded().json();
         let mut commands = events.as_array().unwrap().iter().rev();
         let command = commands.find(|event| event["event"] == "command");
         last = command.cloned().unwrap_or_default();
@@ -67,10 +60,5 @@ fn last_command(node: &Node, place: &str, value: impl Into<Value>) -> Value {
 
 /// The status and the text of the metrics for a user with Sys.Audit on the node.
 pub(crate) fn metrics_for_auditor(node: &Node) -> (u16, String) {
-    http::raw(
-        node,
-        "GET",
-        "metrics",
-        &["X-Forwarded-For: 203.0.113.9", access::CAROL],
-    )
+    http::raw(node, "GET", "metrics", &["X-Forwarded-For: 203.0.113.9", access::CAROL])
 }

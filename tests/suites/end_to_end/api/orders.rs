@@ -24,8 +24,7 @@ fn pause_and_resume_show_in_status_at_once_and_name_their_actor() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     decided(&daemon);
-    node.agent(["pause", "--reason", "storage\nis moved"])
-        .succeeded();
+    node.agent(["pause", "--reason", "storage\nis moved"]).succeeded();
     eventually("status shows the pause", || {
         let paused = node.agent(["status"]);
         paused.code == Some(3) && paused.stdout.contains("Paused by root@pam on pve1")
@@ -37,9 +36,7 @@ fn pause_and_resume_show_in_status_at_once_and_name_their_actor() {
     assert_eq!(command["by"], "root@pam");
     assert_eq!(command["outcome"], "done");
 
-    node.set_load(101, |load| {
-        load.cpu = crate::support::scenario::Curve::Constant(6.0)
-    });
+    node.set_load(101, |load| load.cpu = crate::support::scenario::Curve::Constant(6.0));
     daemon.eventually("the pause holds", |state| {
         state["vms"][0]["cpu"]["reason"]["code"] == "paused"
     });
@@ -77,9 +74,7 @@ fn the_pause_of_the_node_outlasts_that_of_the_cluster() {
     node.agent(["pause"]).succeeded();
     let resumed = node.agent(["resume", "--cluster"]).succeeded().stdout;
     assert!(resumed.contains("this node is still paused"), "{resumed}");
-    daemon.eventually("the node's own pause shows", |state| {
-        state["pause"]["cluster"] == false
-    });
+    daemon.eventually("the node's own pause shows", |state| state["pause"]["cluster"] == false);
     let command = last_command(&node, "/order/command", "resume");
     assert_eq!(command["order"]["scope"], "cluster");
 }
@@ -103,19 +98,13 @@ fn without_an_agent_each_command_says_so_and_offline_does_without() {
             assert!(run.stderr.contains(part), "{run:?}");
         }
     }
-    node.agent(["pause", "--offline", "--reason", "no agent"])
-        .succeeded();
+    node.agent(["pause", "--offline", "--reason", "no agent"]).succeeded();
     last_command(&node, "/order/reason", "no agent");
     let daemon = node.daemon();
-    daemon.eventually("the agent finds the pause", |state| {
-        state["pause"]["reason"] == "no agent"
-    });
+    daemon.eventually("the agent finds the pause", |state| state["pause"]["reason"] == "no agent");
     let beside = node.agent(["resume", "--offline"]);
     assert_eq!(beside.code, Some(1), "{beside:?}");
-    assert!(
-        beside.stderr.contains("another vm-autoscale runs"),
-        "{beside:?}"
-    );
+    assert!(beside.stderr.contains("another vm-autoscale runs"), "{beside:?}");
     daemon.stop();
     node.agent(["resume", "--offline"]).succeeded();
     last_command(&node, "/order/command", "resume");
@@ -143,10 +132,7 @@ fn apply_makes_only_the_change_that_the_caller_expects() {
         json!({ "resource": "cpu", "expect": [{ "from": { "cpu": 1 }, "to": { "cpu": 0.5 } }] });
     let path = "guests/qemu/101/apply";
     let changed = ask(&node, "POST", path, &other.to_string());
-    assert_eq!(
-        (changed.status, &changed.body["code"]),
-        (409, &json!("changed"))
-    );
+    assert_eq!((changed.status, &changed.body["code"]), (409, &json!("changed")));
     assert_eq!(changed.body["data"]["recommended"], expect, "the new one");
     assert_eq!(node.vm(101).vcpus, 1);
     last_command(&node, "/outcome", "refused");
@@ -157,10 +143,7 @@ fn apply_makes_only_the_change_that_the_caller_expects() {
     assert_eq!(applied.body["data"][0]["outcome"], "applied");
     assert!(node.vm(101).vcpus > 1);
     let command = last_command(&node, "/outcome", "done");
-    assert!(
-        command["detail"].as_str().unwrap().ends_with(" applied"),
-        "{command}"
-    );
+    assert!(command["detail"].as_str().unwrap().ends_with(" applied"), "{command}");
     daemon.says("VM 101 (vm101): apply by root@pam: vCPUs 1 → ");
     // The change is the agent's own: the agent does not report it as a manual change later.
     let state = daemon.state().unwrap();
@@ -185,9 +168,7 @@ fn two_clients_at_once_make_one_change() {
     answers.sort_unstable();
     assert_eq!(answers, [200, 409]);
     let sets = node.commands().into_iter();
-    let sets = sets
-        .filter(|line| format!("{line:?}").contains("--vcpus"))
-        .count();
+    let sets = sets.filter(|line| format!("{line:?}").contains("--vcpus")).count();
     assert_eq!(sets, 1);
 }
 
@@ -227,13 +208,7 @@ fn reload_answers_with_the_fault_and_keeps_the_settings() {
     node.write_config("check_intervall: 1s\n");
     let bad = ask(&node, "POST", "node/reload", "");
     assert_eq!((bad.status, &bad.body["code"]), (500, &json!("failed")));
-    assert!(
-        bad.body["message"]
-            .as_str()
-            .unwrap()
-            .contains("check_interval"),
-        "{bad:?}"
-    );
+    assert!(bad.body["message"].as_str().unwrap().contains("check_interval"), "{bad:?}");
     last_command(&node, "/outcome", "failed");
 }
 
@@ -243,9 +218,7 @@ fn the_state_a_guest_and_its_events_are_read_as_the_command_line_shows_them() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("the agent scales it", || node.vm(101).vcpus >= 6);
-    daemon.eventually("and shows that", |state| {
-        state["vms"][0]["cpu"]["outcome"] == "applied"
-    });
+    daemon.eventually("and shows that", |state| state["vms"][0]["cpu"]["outcome"] == "applied");
     let state = ask(&node, "GET", "node", "");
     assert_eq!(state.body["data"]["node"], "pve1", "{state:?}");
     let guests = ask(&node, "GET", "guests", "");
@@ -255,27 +228,15 @@ fn the_state_a_guest_and_its_events_are_read_as_the_command_line_shows_them() {
         guest = ask(&node, "GET", "guests/qemu/101", "").body["data"].clone();
         guest["changes"][0]["event"] == "changed"
     });
-    let explained = node
-        .agent(["explain", "101", "--output-format", "json"])
-        .succeeded()
-        .json();
+    let explained = node.agent(["explain", "101", "--output-format", "json"]).succeeded().json();
     let fields =
         |value: &Value| -> Vec<String> { value.as_object().unwrap().keys().cloned().collect() };
     assert_eq!(fields(&guest), fields(&explained));
     let events = ask(&node, "GET", "guests/qemu/101/events", "");
     let kinds = events.body["data"].as_array().unwrap().iter();
-    let kinds: Vec<&str> = kinds
-        .map(|event| event["event"].as_str().unwrap())
-        .collect();
-    assert!(
-        kinds.contains(&"taken_over") && kinds.contains(&"changed"),
-        "{kinds:?}"
-    );
-    for path in [
-        "guests/qemu/999",
-        "guests/qemu/999/apply",
-        "guests/qemu/999/release",
-    ] {
+    let kinds: Vec<&str> = kinds.map(|event| event["event"].as_str().unwrap()).collect();
+    assert!(kinds.contains(&"taken_over") && kinds.contains(&"changed"), "{kinds:?}");
+    for path in ["guests/qemu/999", "guests/qemu/999/apply", "guests/qemu/999/release"] {
         let method = if path.ends_with("999") { "GET" } else { "POST" };
         let unknown = ask(&node, method, path, "");
         assert_eq!(unknown.status, 404, "{path}: {unknown:?}");

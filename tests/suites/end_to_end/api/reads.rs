@@ -17,9 +17,7 @@ fn with_samples() -> (Node, Daemon) {
     let two_ticks = |daemon: &Daemon| {
         decided(daemon);
         let at = daemon.state().unwrap()["at"].clone();
-        eventually("the agent decides again", || {
-            daemon.state().unwrap()["at"] != at
-        });
+        eventually("the agent decides again", || daemon.state().unwrap()["at"] != at);
     };
     two_ticks(&first);
     assert!(first.stop().success());
@@ -56,10 +54,7 @@ fn each_reading_command_prints_what_the_api_answers() {
         ("trends 101", "guests/qemu/101/trends"),
         ("ledger", "ledger"),
         ("ledger 101", "guests/qemu/101/ledger"),
-        (
-            "ledger --from 2026-12-01 --to 2027-01-31",
-            "ledger?from=2026-12-01&to=2027-01-31",
-        ),
+        ("ledger --from 2026-12-01 --to 2027-01-31", "ledger?from=2026-12-01&to=2027-01-31"),
         ("hint 101", "guests/qemu/101/hints"),
         ("limits 101", "guests/qemu/101/limits"),
         ("apply", "recommendations"),
@@ -88,10 +83,9 @@ fn each_reading_command_prints_what_the_api_answers() {
             printed == *answered
         });
     }
-    for (command, path) in [
-        ("ledger --csv", "ledger.csv"),
-        ("ledger 101 --csv", "guests/qemu/101/ledger.csv"),
-    ] {
+    for (command, path) in
+        [("ledger --csv", "ledger.csv"), ("ledger 101 --csv", "guests/qemu/101/ledger.csv")]
+    {
         eventually(command, || {
             let (status, answered) = raw(&node, "GET", path, &[]);
             assert_eq!(status, 200, "{path}: {answered}");
@@ -110,13 +104,7 @@ fn each_reading_command_prints_what_the_api_answers() {
 #[test]
 fn reading_commands_need_only_the_socket_while_the_agent_runs_and_only_the_files_afterwards() {
     const SOCKET: &str = "run/vm-autoscale/api.sock";
-    let commands = [
-        "status",
-        "explain 101",
-        "history",
-        "history 101 --samples",
-        "trends 101",
-    ];
+    let commands = ["status", "explain 101", "history", "history 101 --samples", "trends 101"];
     let (node, daemon) = with_samples();
     let empty = Node::with([]);
     std::fs::create_dir_all(empty.path("run/vm-autoscale")).unwrap();
@@ -168,10 +156,7 @@ pub(super) fn next(stream: &mut impl BufRead, name: &str) -> (String, Value) {
     let (mut id, mut is_it) = (String::new(), false);
     loop {
         let mut line = String::new();
-        assert!(
-            stream.read_line(&mut line).unwrap() > 0,
-            "the stream has ended"
-        );
+        assert!(stream.read_line(&mut line).unwrap() > 0, "the stream has ended");
         // Lines of the transfer encoding appear between the lines of the events.
         match line.trim_end().split_once(": ") {
             Some(("id", text)) => id = text.to_owned(),
@@ -223,10 +208,7 @@ fn a_stream_goes_on_after_the_event_that_the_client_saw_last() {
 
 #[test]
 fn metrics_are_there_in_both_formats_and_a_vm_that_left_has_none() {
-    let node = Node::with([
-        Vm::new(101).name("we\"b").cores(8).vcpus(1).cpu(4.0),
-        Vm::new(102),
-    ]);
+    let node = Node::with([Vm::new(101).name("we\"b").cores(8).vcpus(1).cpu(4.0), Vm::new(102)]);
     node.write_config(QUICK);
     let for_node_exporter = "var/lib/prometheus/node-exporter/vm-autoscale.prom";
     node.write(for_node_exporter, "from a time with metrics.textfile");
@@ -249,19 +231,12 @@ fn metrics_are_there_in_both_formats_and_a_vm_that_left_has_none() {
     ] {
         assert!(plain.contains(line), "{line}: {plain}");
     }
-    let (_, open) = raw(
-        &node,
-        "GET",
-        "metrics",
-        &["Accept: application/openmetrics-text"],
-    );
+    let (_, open) = raw(&node, "GET", "metrics", &["Accept: application/openmetrics-text"]);
     assert!(
         open.ends_with("# EOF\n") && open.contains("# TYPE vm_autoscale_changes counter"),
         "{open}"
     );
-    eventually("the old file is removed", || {
-        !node.path(for_node_exporter).exists()
-    });
+    eventually("the old file is removed", || !node.path(for_node_exporter).exists());
     node.set_conf(102, "tags", None);
     eventually("VM 102 has no metrics any more", || {
         let (_, text) = raw(&node, "GET", "metrics", &[]);

@@ -46,22 +46,14 @@ fn a_stop_keeps_a_waiting_release_and_records_the_other_waiting_commands() {
     let _apply = send_slow(&node, "apply");
     let prepare = send(&node, "POST", "prepare");
     let release = send(&node, "POST", "release");
-    daemon.eventually("the release waits", |state| {
-        state["releases"][0]["vmid"] == 101
-    });
+    daemon.eventually("the release waits", |state| state["releases"][0]["vmid"] == 101);
     daemon.stop();
     assert_eq!(answer(prepare).status, 503);
     assert_eq!(answer(release).status, 202);
-    history_says(
-        &node,
-        101,
-        "prepare by root@pam: failed: the agent stopped before",
-    );
+    history_says(&node, 101, "prepare by root@pam: failed: the agent stopped before");
 
     let _daemon = node.daemon();
-    eventually("the VM is released", || {
-        !node.conf(101).contains("autoscale")
-    });
+    eventually("the VM is released", || !node.conf(101).contains("autoscale"));
     assert_eq!(node.vm(101).vcpus, 1);
 }
 
@@ -69,9 +61,7 @@ fn a_stop_keeps_a_waiting_release_and_records_the_other_waiting_commands() {
 fn the_start_after_a_kill_records_the_interrupted_command_once() {
     let (node, daemon) = node();
     let _apply = send_slow(&node, "apply");
-    eventually("the command is noted", || {
-        node.path("var/lib/vm-autoscale/commands.json").exists()
-    });
+    eventually("the command is noted", || node.path("var/lib/vm-autoscale/commands.json").exists());
     daemon.crash();
     for _ in 0..2 {
         let daemon = node.daemon();
@@ -118,10 +108,7 @@ fn a_command_whose_qm_changes_nothing_fails() {
     ask(&node, "POST", "guests/qemu/102/manage", "");
     let entry = last_command(&node, "/order/command", "manage");
     assert_eq!(entry["outcome"], "failed", "{entry}");
-    assert!(
-        entry["detail"].as_str().unwrap().contains("did not change"),
-        "{entry}"
-    );
+    assert!(entry["detail"].as_str().unwrap().contains("did not change"), "{entry}");
 }
 
 #[test]
@@ -129,11 +116,7 @@ fn a_release_that_is_replaced_or_cancelled_gets_an_answer_and_an_entry() {
     let (node, _daemon) = node();
     let _apply = send_slow(&node, "apply");
     let releases = [(); 2].map(|()| send(&node, "POST", "release"));
-    history_says(
-        &node,
-        101,
-        "release by root@pam: waiting: a newer release command",
-    );
+    history_says(&node, 101, "release by root@pam: waiting: a newer release command");
     assert_eq!(answer(send(&node, "DELETE", "release")).status, 200);
     let mut statuses = releases.map(|release| answer(release).status);
     statuses.sort_unstable();
@@ -160,8 +143,7 @@ fn offline_commands_are_recorded_in_one_line_each_and_a_dry_run_records_nothing(
     let dry_run = node.daemon_with(["--dry-run"]);
     dry_run.says("no guest is managed");
     dry_run.stop();
-    node.agent(["pause", "--offline", "--reason", "a\nb"])
-        .succeeded();
+    node.agent(["pause", "--offline", "--reason", "a\nb"]).succeeded();
     assert_eq!(node.agent(["release", "101", "--offline"]).code, Some(1));
     let history = node.agent(["history", "--output-format", "json"]).json();
     assert_eq!(history[0]["order"]["reason"], "a?b", "{history}");

@@ -42,10 +42,7 @@ fn a_locked_vm_waits_visibly_and_is_released_when_the_lock_goes_also_after_a_res
         status.code == Some(3) && status.stdout.contains(line)
     });
     let doctor = node.agent(["doctor", "101"]);
-    assert!(
-        doctor.stdout.contains("WARN VM 101 is being released by"),
-        "{doctor:?}"
-    );
+    assert!(doctor.stdout.contains("WARN VM 101 is being released by"), "{doctor:?}");
     daemon.eventually("the decision says why", |state| {
         state["vms"][0]["cpu"]["why"]
             == "the VM is being released: the guest's configuration is locked (backup)"
@@ -63,13 +60,10 @@ fn a_locked_vm_waits_visibly_and_is_released_when_the_lock_goes_also_after_a_res
 
     daemon.crash();
     let daemon = node.daemon();
-    daemon.eventually("the release survives the agent", |state| {
-        state["releases"][0]["vmid"] == 101
-    });
+    daemon
+        .eventually("the release survives the agent", |state| state["releases"][0]["vmid"] == 101);
     lock(&node, false);
-    eventually("the guest is released", || {
-        !node.conf(101).contains("autoscale")
-    });
+    eventually("the guest is released", || !node.conf(101).contains("autoscale"));
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
     daemon.eventually("the guest is not managed", |state| {
         state["vms"].as_array().is_some_and(Vec::is_empty) && state["releases"].is_null()
@@ -95,14 +89,10 @@ fn a_release_that_is_taken_back_leaves_the_vm_to_the_agent_with_its_first_baseli
     let again = node.agent(["release", "101", "--cancel"]);
     assert_eq!(again.code, Some(1), "{again:?}");
     lock(&node, false);
-    node.set_load(101, |load| {
-        load.cpu = crate::support::scenario::Curve::Constant(6.5)
-    });
+    node.set_load(101, |load| load.cpu = crate::support::scenario::Curve::Constant(6.5));
     eventually("the agent serves it again", || node.vm(101).vcpus >= 7);
     daemon.says("cancel release by root@pam");
-    eventually("no change is in hand", || {
-        node.agent(["release", "101"]).code == Some(0)
-    });
+    eventually("no change is in hand", || node.agent(["release", "101"]).code == Some(0));
     assert!(node.conf(101).contains("vcpus: 1\n"), "{}", node.conf(101));
 }
 
@@ -132,9 +122,7 @@ fn a_qm_that_is_killed_half_way_is_tried_again() {
     node.faults("- {command: qm, args: set --vcpus, at: half_plugged, do: kill, times: 1}\n");
     let first = node.agent(["release", "101"]);
     assert_eq!(first.code, Some(3), "{first:?}");
-    eventually("the second attempt releases it", || {
-        !node.conf(101).contains("autoscale")
-    });
+    eventually("the second attempt releases it", || !node.conf(101).contains("autoscale"));
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
     history_says(&node, 101, "release by root@pam: waiting: ");
     daemon.stop();
@@ -144,9 +132,7 @@ fn a_qm_that_is_killed_half_way_is_tried_again() {
 fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
     let (node, daemon) = grown();
     node.control(&Command::Quorum { quorate: false });
-    eventually("the log has the lost quorum", || {
-        daemon.log().contains("no quorum")
-    });
+    eventually("the log has the lost quorum", || daemon.log().contains("no quorum"));
     let begun = node.commands_but_checks().len();
     let waits = node.agent(["release", "101"]);
     assert_eq!(waits.code, Some(3), "{waits:?}");
@@ -155,9 +141,7 @@ fn without_quorum_a_release_starts_no_command_and_survives_a_restart() {
     daemon.crash();
     let _daemon = node.daemon();
     node.control(&Command::Quorum { quorate: true });
-    eventually("the guest is released", || {
-        !node.conf(101).contains("autoscale")
-    });
+    eventually("the guest is released", || !node.conf(101).contains("autoscale"));
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
 }
 
@@ -214,9 +198,7 @@ fn no_memory_is_taken_from_a_vm_while_its_need_is_unknown() {
     eventually("the VM is small", || node.vm(101).balloon_mib == 1536);
     node.write_config(&format!("{QUICK}    memory: {{min: 3GiB}}\n"));
     let daemon = node.daemon();
-    eventually("the file has followed the scale-up", || {
-        node.conf(101).contains("balloon: 3072\n")
-    });
+    eventually("the file has followed the scale-up", || node.conf(101).contains("balloon: 3072\n"));
     daemon.stop();
 
     let monitor = |state| node.control(&Command::Monitor { vm: 101, state });
@@ -245,10 +227,7 @@ fn a_size_that_the_admin_set_for_the_next_start_survives_a_scale_up_and_a_releas
     }
 
     let released = node.agent(["release", "101"]);
-    assert!(
-        released.stdout.contains("vcpus waits for a power cycle"),
-        "{released:?}"
-    );
+    assert!(released.stdout.contains("vcpus waits for a power cycle"), "{released:?}");
     assert!(node.conf(101).contains("vcpus: 10"));
 
     node.set_load(102, |load| load.cpu = 8.0.into());
@@ -258,16 +237,9 @@ fn a_size_that_the_admin_set_for_the_next_start_survives_a_scale_up_and_a_releas
 
 #[test]
 fn a_release_plugs_the_dimms_again_that_the_agent_took() {
-    let node = Node::with([Vm::new(101)
-        .memory(4096)
-        .without("balloon")
-        .uses_memory(300.0)]);
+    let node = Node::with([Vm::new(101).memory(4096).without("balloon").uses_memory(300.0)]);
     let unplugs = "    memory: {method: dimm, unplug: true}\n";
-    node.write_config(&format!(
-        "{}{}{unplugs}",
-        support::QUICK,
-        support::GIVES_BACK
-    ));
+    node.write_config(&format!("{}{}{unplugs}", support::QUICK, support::GIVES_BACK));
     let daemon = node.daemon();
     crate::hand::applied(&daemon, 101, "memory");
     assert!(!node.conf(101).contains("memory: 4096"));
@@ -299,9 +271,7 @@ fn an_order_is_stored_only_for_a_guest_that_exists_and_is_recorded() {
     let ordered = ask(&node, "POST", "cluster/releases", r#"{"vmid": 101}"#);
     assert_eq!(ordered.status, 200, "{ordered:?}");
     daemon.says("request release by root@pam");
-    eventually("the agent carries the order out", || {
-        node.vm(101).vcpus == 1
-    });
+    eventually("the agent carries the order out", || node.vm(101).vcpus == 1);
 }
 
 #[test]
@@ -314,10 +284,7 @@ fn only_an_administrator_can_force_a_release() {
     let (path, body) = ("guests/qemu/102/release", r#"{"force": true}"#);
     let refused = send(&node, BOB, "POST", path, body);
     let message = refused.body["message"].as_str().unwrap_or_default();
-    assert!(
-        refused.status == 403 && message.starts_with("force needs"),
-        "{refused:?}"
-    );
+    assert!(refused.status == 403 && message.starts_with("force needs"), "{refused:?}");
     assert_eq!(ask(&node, "POST", path, body).status, 200);
     last_command(&node, "/order/force", true);
 }

@@ -40,9 +40,7 @@ fn change(from: u32, to: u32, pending: bool) -> Value {
 fn power_cycle(node: &Node, vm: u32) {
     let pid = node.vm(vm).pid;
     node.qm(["reboot", &vm.to_string()]).succeeded();
-    eventually("the VM runs again", || {
-        node.running_vm(vm).is_some_and(|vm| vm.pid != pid)
-    });
+    eventually("the VM runs again", || node.running_vm(vm).is_some_and(|vm| vm.pid != pid));
 }
 
 /// Proxmox VE sorts the options when it writes a file.
@@ -61,22 +59,10 @@ fn a_vm_with_hotplug_grows_at_once_and_shrinks_with_its_power_cycle() {
     decided(&daemon);
 
     let sizes = json!({"cpu": 4, "memory": 6144});
-    let shown = done(
-        &node,
-        "POST",
-        VM,
-        json!({"cpu": 4, "memory": 6144, "dry_run": true}),
-    );
-    assert_eq!(
-        (&shown["done"], node.conf(101)),
-        (&json!(false), before.clone())
-    );
+    let shown = done(&node, "POST", VM, json!({"cpu": 4, "memory": 6144, "dry_run": true}));
+    assert_eq!((&shown["done"], node.conf(101)), (&json!(false), before.clone()));
     for method in ["POST", "DELETE"] {
-        let body = if method == "POST" {
-            sizes.to_string()
-        } else {
-            String::new()
-        };
+        let body = if method == "POST" { sizes.to_string() } else { String::new() };
         let refused = send(&node, ALICE, method, "guests/qemu/102/rightsize", &body);
         assert_eq!(refused.status, 403, "{refused:?}");
     }
@@ -95,10 +81,7 @@ fn a_vm_with_hotplug_grows_at_once_and_shrinks_with_its_power_cycle() {
     eventually("the VM has its new size", || {
         (node.vm(101).vcpus, node.vm(101).memory_mib) == (4, 6144)
     });
-    assert_eq!(
-        last_command(&node, "/order/command", "rightsize")["by"],
-        "alice@pve"
-    );
+    assert_eq!(last_command(&node, "/order/command", "rightsize")["by"], "alice@pve");
 
     let undone = done(&node, "DELETE", VM, json!({}));
     assert_eq!(undone["memory"], change(6144, 4096, true), "{undone}");
@@ -150,39 +133,23 @@ fn a_release_restores_the_new_size_of_a_reduced_vm_before_and_after_its_power_cy
         crate::hand::applied(&daemon, vm, "memory");
         let path = format!("guests/qemu/{vm}/rightsize");
         let refused = done(&node, "POST", &path, json!({"memory": 512}));
-        assert!(
-            refused["left_out"][0]["why"]
-                .as_str()
-                .unwrap()
-                .contains("it needs")
-        );
+        assert!(refused["left_out"][0]["why"].as_str().unwrap().contains("it needs"));
         let set = done(&node, "POST", &path, json!({"memory": 2560}));
         assert_eq!(set["memory"], change(4096, 2560, true), "{set}");
     }
     power_cycle(&node, 101);
     node.await_boot(101);
     node.agent(["release", "101", "102"]).succeeded();
-    eventually("the running VM has all that it had", || {
-        node.vm(102).balloon_mib == 4096
-    });
+    eventually("the running VM has all that it had", || node.vm(102).balloon_mib == 4096);
     power_cycle(&node, 102);
     for (vm, before) in [101, 102].into_iter().zip(&before) {
-        let expected = before
-            .replace("tags: autoscale\n", "")
-            .replace("4096", "2560");
+        let expected = before.replace("tags: autoscale\n", "").replace("4096", "2560");
         assert_eq!(sorted(&node.conf(vm)), sorted(&expected));
     }
-    assert!(
-        !daemon.log().contains("changed by hand"),
-        "{}",
-        daemon.log()
-    );
+    assert!(!daemon.log().contains("changed by hand"), "{}", daemon.log());
 
     assert!(daemon.stop().success());
-    let text = node
-        .agent(["rightsize", "--all", "--undo"])
-        .succeeded()
-        .stdout;
+    let text = node.agent(["rightsize", "--all", "--undo"]).succeeded().stdout;
     assert!(text.contains("2 guests undone"), "{text}");
     assert!(node.conf(101).contains("[PENDING]\nmemory: 4096\n"));
 }
@@ -193,25 +160,17 @@ fn a_container_changes_at_once_and_keeps_what_it_uses() {
     let node = Node::with_containers([cached.load(|load| load.files_mib = 1200.0)]);
     node.write_config("check_interval: 1s\n");
     let (before, daemon) = (node.ct_conf(200), node.daemon());
-    daemon.eventually("the container is managed", |state| {
-        state["vms"][0]["vmid"] == 200
-    });
+    daemon.eventually("the container is managed", |state| state["vms"][0]["vmid"] == 200);
 
     let refused = done(&node, "POST", CT, json!({"memory": 896}));
-    assert_eq!(
-        (&refused["done"], node.ct_conf(200)),
-        (&json!(false), before.clone())
-    );
+    assert_eq!((&refused["done"], node.ct_conf(200)), (&json!(false), before.clone()));
     let cached = done(&node, "POST", CT, json!({"memory": 1536}));
     let why = cached["left_out"][0]["why"].as_str().unwrap();
     assert!(why.contains("with its page cache, it has used"), "{cached}");
     assert_eq!(node.ct_conf(200), before);
     let set = done(&node, "POST", CT, json!({"cpu": 3, "memory": 2560}));
     assert_eq!(set["memory"], change(4096, 2560, false), "{set}");
-    assert!(
-        set["warnings"].to_string().contains("frees no memory"),
-        "{set}"
-    );
+    assert!(set["warnings"].to_string().contains("frees no memory"), "{set}");
     eventually("the limit is lower", || node.ct(200).hard_mib == 2560.0);
     assert_eq!((node.ct(200).oom_kills, node.ct(200).swapped_mib), (0, 0.0));
     let sets_memory = |words: &&Vec<String>| words.iter().any(|word| word == "--memory");
@@ -244,22 +203,13 @@ fn manage_says_what_a_vm_can_reach_and_prepares_the_rest() {
 
     assert!(!manage("").contains("prepare"));
     let text = manage("--cpu ..200%");
-    assert!(
-        text.contains("CPU can reach 2 of the 4 cores that you allow"),
-        "{text}"
-    );
+    assert!(text.contains("CPU can reach 2 of the 4 cores that you allow"), "{text}");
     assert!(text.contains("Set `prepare: true` for it"), "{text}");
     assert!(!node.conf(101).contains("[PENDING]"));
     let text = manage("--prepare");
-    assert!(
-        text.contains("2 of the 4 cores that you allow. Run `qm reboot 101`."),
-        "{text}"
-    );
+    assert!(text.contains("2 of the 4 cores that you allow. Run `qm reboot 101`."), "{text}");
     power_cycle(&node, 101);
     node.await_boot(101);
     let text = manage("");
-    assert!(
-        text.contains("CPU can reach the 4 cores that you allow"),
-        "{text}"
-    );
+    assert!(text.contains("CPU can reach the 4 cores that you allow"), "{text}");
 }

@@ -13,11 +13,8 @@ const BIG: &str = r#"{"profile": "big"}"#;
 
 /// Bob administers VM 102, which is not managed. He sees VM 101, but not VM 103.
 fn node() -> (Node, Daemon) {
-    let node = Node::with([
-        Vm::new(101),
-        Vm::new(102).tags("web"),
-        Vm::new(103).tags("autoscale-big"),
-    ]);
+    let node =
+        Node::with([Vm::new(101), Vm::new(102).tags("web"), Vm::new(103).tags("autoscale-big")]);
     node.write_config("profiles: {big: {priority: 900}}\n");
     let daemon = node.daemon();
     decided(&daemon);
@@ -41,10 +38,7 @@ fn a_user_sets_neither_limits_with_the_opt_in_nor_args() {
     for body in [r#"{"deflate_on_oom": true}"#, r#"{"undo": true}"#] {
         let before = node.conf(102);
         let refused = send(&node, BOB, "POST", prepare, body);
-        assert!(
-            refused.body.to_string().contains("only root@pam"),
-            "{refused:?}"
-        );
+        assert!(refused.body.to_string().contains("only root@pam"), "{refused:?}");
         assert_eq!((refused.status, node.conf(102)), (403, before));
         assert_eq!(status(ROOT, prepare, body), 200);
     }
@@ -57,10 +51,7 @@ fn only_an_administrator_adds_or_removes_a_registered_tag() {
     let refused = send(&node, BOB, "POST", MANAGE, BIG);
     assert_eq!(refused.status, 403, "{refused:?}");
     let why = refused.body["message"].as_str().unwrap();
-    assert!(
-        why.contains("Sys.Modify") && why.ends_with("autoscale-big"),
-        "{why}"
-    );
+    assert!(why.contains("Sys.Modify") && why.ends_with("autoscale-big"), "{why}");
     assert_eq!(tags(&node), "web");
 
     // The registered tag `web` stays, so it needs no permission.
@@ -109,10 +100,7 @@ fn only_a_reader_of_the_configuration_learns_the_names_of_the_profiles() {
     let with_names = format!("{unknown}; the configuration has: big, default");
     assert_eq!(of_root.body["message"], with_names);
     let of_bob = send(&node, BOB, "POST", MANAGE, body);
-    assert_eq!(
-        (of_bob.status, &of_bob.body["message"]),
-        (409, &unknown.into())
-    );
+    assert_eq!((of_bob.status, &of_bob.body["message"]), (409, &unknown.into()));
 }
 
 #[test]

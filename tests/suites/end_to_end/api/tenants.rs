@@ -22,8 +22,7 @@ fn running(node: &Node) -> Daemon {
 fn live(node: &Node, reason: &str) {
     let daemon = running(node);
     crate::hand::decides(&daemon, 4);
-    node.agent(["hint", "101", "--cpu", "1", "--reason", reason])
-        .succeeded();
+    node.agent(["hint", "101", "--cpu", "1", "--reason", reason]).succeeded();
     daemon.stop();
 }
 
@@ -41,10 +40,7 @@ fn the_next_owner_of_a_number_sees_nothing_of_the_earlier_vm() {
     let ask = |caller, route| get(&node, caller, &format!("guests/qemu/101/{route}"));
     for route in ["events", "ledger"] {
         let [tenant, auditor] = [ALICE, CAROL].map(|caller| ask(caller, route).body.to_string());
-        assert!(
-            tenant.contains("fresh") && !tenant.contains("secret"),
-            "{tenant}"
-        );
+        assert!(tenant.contains("fresh") && !tenant.contains("secret"), "{tenant}");
         assert!(auditor.contains("secret launch"), "{auditor}");
     }
 
@@ -62,8 +58,7 @@ fn the_doctor_of_a_guest_shows_its_user_nothing_of_the_node() {
     let node = Node::with([Vm::new(101), Vm::new(102).tags("autoscale-typo")]);
     node.write_config("profiles: {wholesale: {priority: 900}}\n");
     let _daemon = running(&node);
-    node.agent(["pause", "--reason", "moving a rival"])
-        .succeeded();
+    node.agent(["pause", "--reason", "moving a rival"]).succeeded();
     let report = |caller, vm: u32| {
         let answer = get(&node, caller, &format!("guests/qemu/{vm}/doctor"));
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -89,9 +84,7 @@ fn the_settings_and_events_of_the_node_do_not_name_a_hidden_vm() {
     let _daemon = running(&node);
     node.write("var/lib/pve-sim/pvedaemon", "hides 104");
     let check = |route: &str, text: &str| {
-        eventually(route, || {
-            ask(&node, "GET", route, "").body.to_string().contains(text)
-        });
+        eventually(route, || ask(&node, "GET", route, "").body.to_string().contains(text));
         let answer = get(&node, CAROL, route);
         assert_eq!(answer.status, 200, "{answer:?}");
         assert!(!answer.body.to_string().contains(text), "{answer:?}");
@@ -134,9 +127,7 @@ fn no_route_names_a_hidden_vm_in_any_wording() {
     );
     let daemon = running(&node);
     node.write("var/lib/pve-sim/pvedaemon", "hides 104");
-    daemon.eventually("VM 104 has grown", |state| {
-        state["vms"][1]["cpu"]["outcome"] == "applied"
-    });
+    daemon.eventually("VM 104 has grown", |state| state["vms"][1]["cpu"]["outcome"] == "applied");
     for route in ["node", "cluster", "config", "doctor", "events", "guests"] {
         eventually(route, || names_payroll(&ask(&node, "GET", route, "").body));
     }
@@ -157,10 +148,7 @@ fn no_route_names_a_hidden_vm_in_any_wording() {
         }
     };
     check_all();
-    node.write(
-        "etc/pve/nodes/pve1/qemu-server/104.conf",
-        "cores: many\ntags: autoscale\n",
-    );
+    node.write("etc/pve/nodes/pve1/qemu-server/104.conf", "cores: many\ntags: autoscale\n");
     node.write_config("vms: {104: {profile: payroll}}\n");
     assert_eq!(ask(&node, "POST", "node/reload", "").status, 500);
     crate::hand::decides(&daemon, 2);
@@ -173,31 +161,17 @@ fn the_metrics_and_the_ledgers_table_have_only_the_guests_that_proxmox_ve_would_
     let node = Node::with([Vm::new(101), Vm::new(104).name("payroll")]);
     node.write_config("");
     live(&node, "first entries");
-    let text = |path| {
-        whole(
-            &node,
-            "GET",
-            path,
-            "",
-            &["X-Forwarded-For: 203.0.113.9", CAROL],
-        )
-    };
+    let text = |path| whole(&node, "GET", path, "", &["X-Forwarded-For: 203.0.113.9", CAROL]);
     let has_report = || text("metrics").contains("report_verdict{id=\"qemu/101\"");
 
     node.write("var/lib/pve-sim/pvedaemon", "hides 104");
     let _daemon = running(&node);
     eventually("the metrics have the report", has_report);
     assert!(node.agent(["metrics"]).stdout.contains("payroll"));
-    for (path, visible) in [
-        ("metrics", "guest_info{id=\"qemu/101\""),
-        ("ledger.csv", ",101,"),
-    ] {
+    for (path, visible) in [("metrics", "guest_info{id=\"qemu/101\""), ("ledger.csv", ",101,")] {
         let text = text(path);
         assert!(text.contains(visible), "{text}");
-        assert!(
-            !text.contains("payroll") && !text.contains("qemu/104"),
-            "{text}"
-        );
+        assert!(!text.contains("payroll") && !text.contains("qemu/104"), "{text}");
     }
 }
 
@@ -218,15 +192,11 @@ fn a_storm_of_long_hints_is_refused_and_takes_little_of_the_history() {
     let send = || ask_as(&node, "POST", "guests/qemu/101/hints", &hint, &headers).status;
     assert!((0..150).any(|_| send() == 429));
     let refusal = whole(&node, "POST", "guests/qemu/101/hints", &hint, &headers);
-    let wait = refusal
-        .lines()
-        .find_map(|line| line.strip_prefix("retry-after: ")?.parse::<u32>().ok());
+    let wait =
+        refusal.lines().find_map(|line| line.strip_prefix("retry-after: ")?.parse::<u32>().ok());
     assert!(matches!(wait, Some(1..=600)), "{refusal}");
 
-    assert_eq!(
-        ask(&node, "DELETE", "guests/qemu/101/hints", "").status,
-        200
-    );
+    assert_eq!(ask(&node, "DELETE", "guests/qemu/101/hints", "").status, 200);
     last_command(&node, "/by", "root@pam");
     assert!(node.read("var/lib/vm-autoscale/history.jsonl").len() < 200_000);
     daemon.stop();
@@ -261,10 +231,7 @@ fn the_report_and_its_totals_have_only_the_guests_of_the_caller() {
         };
         assert!(guest["vmid"] == 101 && guest["managed"] == false, "{own}");
         assert_eq!(own["totals"]["guests"], 1);
-        assert_eq!(
-            own["totals"]["memory_mib"].as_f64(),
-            guest["memory"]["has"].as_f64()
-        );
+        assert_eq!(own["totals"]["memory_mib"].as_f64(), guest["memory"]["has"].as_f64());
     }
     // The report of a moment ago does not hide the effect of a command.
     node.agent(["manage", "101"]).succeeded();

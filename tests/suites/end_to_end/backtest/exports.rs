@@ -14,24 +14,10 @@ fn the_errors_lead_from_an_export_to_the_report_of_the_same_trace_in_the_own_for
     for minute in 0..60_u64 {
         let (cores, gib) = if minute < 30 { (0.5, 1_u64) } else { (3.0, 5) };
         own += &format!("{},{cores},{}\n", 1_798_722_000 + 60 * minute, gib << 10);
-        export += &format!(
-            "2026-12-31 13:{minute:02}:00,{},{}\n",
-            cores * 25.0,
-            gib << 30
-        );
+        export += &format!("2026-12-31 13:{minute:02}:00,{},{}\n", cores * 25.0, gib << 30);
     }
-    let (own, export) = (
-        trace(&node, "own.csv", &own),
-        trace(&node, "export.csv", &export),
-    );
-    let mut args = vec![
-        "--trace",
-        &export,
-        "--output-format",
-        "json",
-        "--time-zone",
-        "UTC",
-    ];
+    let (own, export) = (trace(&node, "own.csv", &own), trace(&node, "export.csv", &export));
+    let mut args = vec!["--trace", &export, "--output-format", "json", "--time-zone", "UTC"];
     for [option, value] in [
         ["--cpu-column", "web"],
         ["--cpu-unit", "percent"],
@@ -64,15 +50,10 @@ fn the_time_without_values_has_no_demand_in_the_report() {
     let rows = "time_s,cpu_cores,memory_mib\n0,2,\n3600,2,2048\n7200,,2048\n36000,1,1024\n";
     let file = trace(&node, "gaps.csv", rows);
     let sizes = ["--max-cores", "4", "--max-memory", "4GiB"];
-    let run = backtest(
-        &node,
-        &[&["--trace", &file, "--output-format", "json"], &sizes[..]].concat(),
-    );
+    let run =
+        backtest(&node, &[&["--trace", &file, "--output-format", "json"], &sizes[..]].concat());
     let total = &run.json()["total"];
-    assert_eq!(
-        (&total["hours"], &total["unknown_hours"]),
-        (&json!(3.0), &json!(8.0))
-    );
+    assert_eq!((&total["hours"], &total["unknown_hours"]), (&json!(3.0), &json!(8.0)));
     assert_eq!(total["cpu"]["demand_core_hours"], 5.0);
     assert_eq!(total["memory"]["demand_gib_hours"], 5.0);
 }

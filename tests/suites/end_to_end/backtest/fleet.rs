@@ -31,10 +31,7 @@ fn recorded_fleet() -> Node {
 }
 
 fn guest(node: &Node, name: &str) -> Value {
-    backtest(node, &[name, "--output-format", "json"])
-        .succeeded()
-        .json()["vms"][0]
-        .clone()
+    backtest(node, &[name, "--output-format", "json"]).succeeded().json()["vms"][0].clone()
 }
 
 #[test]
@@ -42,10 +39,7 @@ fn all_guests_are_compared_with_todays_sizes_and_the_starved_one_comes_first() {
     let node = recorded_fleet();
     node.write_config("profiles: {default: {memory: {shrink: always}}}\n");
     let text = backtest(&node, &["--all"]).succeeded().stdout;
-    assert!(
-        text.lines().nth(2).unwrap().starts_with("117 erp"),
-        "{text}"
-    );
+    assert!(text.lines().nth(2).unwrap().starts_with("117 erp"), "{text}");
     let (_, summary) = text.split_once("8 guests over 24 h").unwrap();
     assert!(summary.lines().count() < 24, "{text}");
     insta::assert_snapshot!("all", text);
@@ -61,10 +55,7 @@ fn a_backtest_without_changes_says_so_instead_of_printing_tables() {
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    assert!(
-        !text.contains("GUEST") && !text.contains("CHANGES"),
-        "{text}"
-    );
+    assert!(!text.contains("GUEST") && !text.contains("CHANGES"), "{text}");
     assert!(text.ends_with("run `vm-autoscale report`.\n"), "{text}");
 }
 
@@ -76,22 +67,14 @@ fn only_the_methods_of_a_guest_move_and_by_default_they_take_nothing() {
     assert_eq!(pairs(&ordinary["memory"]), [(0.0, 8192.0)]);
     let (cpu, memory) = (&ordinary["summary"]["cpu"], &ordinary["summary"]["memory"]);
     assert_eq!(cpu["shrink_always"], cpu["today"]);
-    assert!(
-        memory["shrink_always"]["allocated_gib_hours"]
-            .as_f64()
-            .unwrap()
-            < 4.0 * 24.0
-    );
+    assert!(memory["shrink_always"]["allocated_gib_hours"].as_f64().unwrap() < 4.0 * 24.0);
     for without_method in ["firewall", "nas"] {
         assert_eq!(guest(&node, without_method)["methods"], json!([]));
     }
 
     node.write_config("profiles: {default: {memory: {shrink: always}}}\n");
     let shrunk = guest(&node, "105");
-    assert_eq!(
-        shrunk["summary"]["memory"]["vm_autoscale"],
-        memory["shrink_always"]
-    );
+    assert_eq!(shrunk["summary"]["memory"]["vm_autoscale"], memory["shrink_always"]);
 }
 
 #[test]

@@ -1,10 +1,6 @@
 //! Tests of `vm-autoscale backtest`, with the real binary.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 use crate::support;
 
@@ -65,24 +61,15 @@ fn a_trace_gives_the_changes_in_time_order_from_time_zero_and_sums_of_them() {
     let report = run.json();
     let vm = &report["vms"][0];
     assert_eq!(vm["trace"], "office");
-    for (list, least, most, grain) in [
-        (&vm["cpu"], 1.0, 6.0, 1.0),
-        (&vm["memory"], 1024.0, 5632.0, 512.0),
-    ] {
+    for (list, least, most, grain) in
+        [(&vm["cpu"], 1.0, 6.0, 1.0), (&vm["memory"], 1024.0, 5632.0, 512.0)]
+    {
         let pairs = pairs(list);
         assert_eq!(pairs[0].0, 0.0);
         assert!(pairs.len() >= 2, "{pairs:?}");
-        assert!(
-            pairs
-                .windows(2)
-                .all(|w| w[0].0 < w[1].0 && w[0].1 != w[1].1),
-            "{pairs:?}"
-        );
+        assert!(pairs.windows(2).all(|w| w[0].0 < w[1].0 && w[0].1 != w[1].1), "{pairs:?}");
         for (at, amount) in &pairs {
-            assert!(
-                (least..=most).contains(amount) && amount % grain == 0.0,
-                "{amount}"
-            );
+            assert!((least..=most).contains(amount) && amount % grain == 0.0, "{amount}");
             assert_eq!(at.fract(), 0.0, "it looks every second");
         }
     }
@@ -90,14 +77,7 @@ fn a_trace_gives_the_changes_in_time_order_from_time_zero_and_sums_of_them() {
     let hours = report["total"]["hours"].as_f64().unwrap();
     assert!((hours - 7500.0 / 3600.0).abs() < 1e-6, "{hours}");
     // The fixed sizes: the maximum of six cores, and the four cores that the peak needs.
-    assert!(
-        (cpu["fixed_at_max"]["allocated_core_hours"]
-            .as_f64()
-            .unwrap()
-            - 12.5)
-            .abs()
-            < 1e-6
-    );
+    assert!((cpu["fixed_at_max"]["allocated_core_hours"].as_f64().unwrap() - 12.5).abs() < 1e-6);
     assert!(
         (cpu["fixed_at_peak"]["slack_core_hours"].as_f64().unwrap() - 6.791_666_666).abs() < 1e-6
     );
@@ -105,17 +85,8 @@ fn a_trace_gives_the_changes_in_time_order_from_time_zero_and_sums_of_them() {
     let allocations = pairs(&vm["cpu"]);
     assert_eq!(cpu["vm_autoscale"]["changes"], allocations.len() - 1);
     // The VM shrinks to its need before the busy spell, and grows again during the spell.
-    let at = |time: f64| {
-        allocations
-            .iter()
-            .rfind(|(start, _)| *start <= time)
-            .unwrap()
-            .1
-    };
-    assert!(
-        at(3599.0) < 4.0 && at(3700.0) >= 4.0 && at(7400.0) < 4.0,
-        "{allocations:?}"
-    );
+    let at = |time: f64| allocations.iter().rfind(|(start, _)| *start <= time).unwrap().1;
+    assert!(at(3599.0) < 4.0 && at(3700.0) >= 4.0 && at(7400.0) < 4.0, "{allocations:?}");
 }
 
 #[test]
@@ -124,11 +95,7 @@ fn the_report_for_programs_is_the_same_byte_for_byte() {
     let file = trace(&node, "office.csv", OFFICE);
     let methods = ["--cpu-method", "vcpus", "--memory-method", "dimm"];
     let run = |format| {
-        let asked = [
-            &["--trace", &file][..],
-            &methods,
-            &["--output-format", format],
-        ];
+        let asked = [&["--trace", &file][..], &methods, &["--output-format", format]];
         backtest(&node, &asked.concat())
     };
     insta::assert_snapshot!("report_json_pretty", run("json-pretty").stdout);
@@ -140,50 +107,25 @@ fn the_report_for_programs_is_the_same_byte_for_byte() {
 fn several_traces_may_follow_one_flag_and_memory_may_be_absent() {
     let node = node();
     let one = trace(&node, "one.csv", OFFICE);
-    let two = trace(
-        &node,
-        "two.csv",
-        "# step_s=60 max_cores=2\ntime_s,cpu_cores\n0,0.1\n",
-    );
+    let two = trace(&node, "two.csv", "# step_s=60 max_cores=2\ntime_s,cpu_cores\n0,0.1\n");
     let three = trace(&node, "three.csv", OFFICE);
-    let run = backtest(
-        &node,
-        &[
-            "--trace",
-            &one,
-            &two,
-            "--trace",
-            &three,
-            "--output-format",
-            "json",
-        ],
-    );
+    let run =
+        backtest(&node, &["--trace", &one, &two, "--trace", &three, "--output-format", "json"]);
     let report = run.json();
-    let names: Vec<&str> = report["vms"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter_map(|vm| vm["trace"].as_str())
-        .collect();
+    let names: Vec<&str> =
+        report["vms"].as_array().unwrap().iter().filter_map(|vm| vm["trace"].as_str()).collect();
     assert_eq!(names, ["one", "two", "three"]);
     assert_eq!(report["vms"][1]["memory"], serde_json::json!([]));
     assert!(report["vms"][1]["summary"].get("memory").is_none());
     let yaml = backtest(&node, &["--trace", &two, "--output-format", "yaml"]);
-    assert!(
-        yaml.stdout.starts_with("vms:\n- trace: two\n"),
-        "{}",
-        yaml.stdout
-    );
+    assert!(yaml.stdout.starts_with("vms:\n- trace: two\n"), "{}", yaml.stdout);
 }
 
 #[test]
 fn an_error_in_the_input_of_a_backtest_names_its_location() {
     let node = node();
-    let bad = trace(
-        &node,
-        "bad.csv",
-        "# step_s=60 max_cores=2\ntime_s,cpu_cores\n0,0.1\n60,much\n",
-    );
+    let bad =
+        trace(&node, "bad.csv", "# step_s=60 max_cores=2\ntime_s,cpu_cores\n0,0.1\n60,much\n");
     let run = backtest(&node, &["--trace", &bad]);
     assert_eq!(run.code, Some(1));
     let text = format!(
@@ -192,11 +134,7 @@ fn an_error_in_the_input_of_a_backtest_names_its_location() {
     assert_eq!(run.stderr, text);
 
     let empty = trace(&node, "empty.csv", "");
-    assert!(
-        backtest(&node, &["--trace", &empty])
-            .stderr
-            .contains("the file is empty")
-    );
+    assert!(backtest(&node, &["--trace", &empty]).stderr.contains("the file is empty"));
     let missing = backtest(&node, &["--trace", "/nowhere.csv"]);
     assert_eq!(missing.code, Some(1));
     assert!(missing.stderr.contains("/nowhere.csv"), "{missing:?}");
@@ -216,10 +154,7 @@ fn an_error_in_the_input_of_a_backtest_names_its_location() {
     }
     let unknown = backtest(&node, &["--vm", "999"]);
     assert_eq!(unknown.code, Some(1));
-    assert!(
-        unknown.stderr.contains("there is no VM or container 999"),
-        "{unknown:?}"
-    );
+    assert!(unknown.stderr.contains("there is no VM or container 999"), "{unknown:?}");
 }
 
 #[test]
@@ -231,10 +166,7 @@ fn the_page_has_no_external_files_and_escapes_names() {
     let run = backtest(&node, &["--trace", &file, "--html", &page]);
     assert_eq!(run.code, Some(0), "{run:?}");
     let html = std::fs::read_to_string(PathBuf::from(page)).unwrap();
-    assert!(
-        html.contains("&lt;script src=x&gt;&amp;&quot;&#x27;"),
-        "{html}"
-    );
+    assert!(html.contains("&lt;script src=x&gt;&amp;&quot;&#x27;"), "{html}");
     for outside in ["<script", "src=\"", "href=", "@import", "url("] {
         assert!(!html.contains(outside), "{outside}");
     }
@@ -286,10 +218,9 @@ fn an_unwritable_page_is_an_error_before_the_run_and_an_old_page_stays() {
 fn a_history_that_is_named_twice_is_an_error() {
     let node = node();
     let file = trace(&node, "office.csv", OFFICE);
-    for (args, what) in [
-        (["--trace", &file, &file], file.as_str()),
-        (["--vm", "101", "101"], "VM 101"),
-    ] {
+    for (args, what) in
+        [(["--trace", &file, &file], file.as_str()), (["--vm", "101", "101"], "VM 101")]
+    {
         let run = backtest(&node, &args);
         assert_eq!(run.code, Some(1));
         let message = format!("vm-autoscale: {what} is named twice; name it once\n");

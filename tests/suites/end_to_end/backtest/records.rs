@@ -49,17 +49,7 @@ fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_interruptions(
     let node = node();
     node.write_config("profiles:\n  default:\n    cpu: {max: 3}\n");
     record(&node);
-    let run = backtest(
-        &node,
-        &[
-            "--vm",
-            "101",
-            "--timeframe",
-            "day",
-            "--output-format",
-            "json",
-        ],
-    );
+    let run = backtest(&node, &["--vm", "101", "--timeframe", "day", "--output-format", "json"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     let report = run.json();
     let vm = &report["vms"][0];
@@ -73,10 +63,7 @@ fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_interruptions(
     close(&vm["summary"]["memory"]["demand_gib_hours"], 3.0);
     let text = backtest(&node, &["--vm", "101"]).stdout;
     assert!(text.contains("means over a minute and longer"), "{text}");
-    assert!(
-        text.contains("101 web: the record has no data for 0.5 h"),
-        "{text}"
-    );
+    assert!(text.contains("101 web: the record has no data for 0.5 h"), "{text}");
 }
 
 #[test]
@@ -127,10 +114,7 @@ fn without_limits_the_size_of_the_vm_is_its_maximum() {
     record(&node);
     let run = backtest(&node, &["--vm", "101", "--output-format", "json"]);
     let vm = &run.json()["vms"][0];
-    assert_eq!(
-        (&vm["max_cores"], &vm["max_memory_mib"]),
-        (&4.0.into(), &8192.0.into())
-    );
+    assert_eq!((&vm["max_cores"], &vm["max_memory_mib"]), (&4.0.into(), &8192.0.into()));
 }
 
 #[test]
@@ -163,11 +147,7 @@ fn a_vm_without_a_record_is_named() {
     let node = node();
     let run = backtest(&node, &["--vm", "101", "--timeframe", "week"]);
     assert_eq!(run.code, Some(1));
-    assert!(
-        run.stderr
-            .contains("VM 101: Proxmox VE has no record of the last week"),
-        "{run:?}"
-    );
+    assert!(run.stderr.contains("VM 101: Proxmox VE has no record of the last week"), "{run:?}");
 }
 
 #[test]
@@ -185,15 +165,9 @@ fn a_vm_without_a_record_is_left_out_as_long_as_there_is_another() {
     assert_eq!(run.code, Some(0), "{run:?}");
     let report = run.json();
     let names: Vec<&Value> = report["vms"].as_array().unwrap().iter().collect();
-    assert_eq!(
-        [&names[0]["trace"], &names[1]["trace"]],
-        ["101 vm101", "103 vm103"]
-    );
+    assert_eq!([&names[0]["trace"], &names[1]["trace"]], ["101 vm101", "103 vm103"]);
     let notes = report["notes"].to_string();
-    assert!(
-        notes.contains("VM 102: Proxmox VE has no record of the last day"),
-        "{notes}"
-    );
+    assert!(notes.contains("VM 102: Proxmox VE has no record of the last day"), "{notes}");
 }
 
 #[test]
@@ -267,10 +241,8 @@ fn records_are_read_four_at_a_time() {
     std::fs::write(&pvesh, script).unwrap();
     std::fs::set_permissions(&pvesh, std::fs::Permissions::from_mode(0o755)).unwrap();
     let numbers = vms.iter().map(u32::to_string);
-    let asked: Vec<String> = ["backtest".to_owned(), "--vm".to_owned()]
-        .into_iter()
-        .chain(numbers)
-        .collect();
+    let asked: Vec<String> =
+        ["backtest".to_owned(), "--vm".to_owned()].into_iter().chain(numbers).collect();
     let run = node.agent(asked);
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(run.stdout.contains("9 guests over"), "{run:?}");

@@ -8,29 +8,15 @@ fn the_configuration_that_is_named_decides() {
     let file = trace(&node, "office.csv", OFFICE);
     let changes = |config: &str| {
         let config = trace(&node, "try.yaml", config);
-        let run = backtest(
-            &node,
-            &[
-                "--config",
-                &config,
-                "--trace",
-                &file,
-                "--output-format",
-                "json",
-            ],
-        );
+        let run =
+            backtest(&node, &["--config", &config, "--trace", &file, "--output-format", "json"]);
         let report = run.json();
-        report["total"]["cpu"]["vm_autoscale"]["changes"]
-            .as_u64()
-            .unwrap()
+        report["total"]["cpu"]["vm_autoscale"]["changes"].as_u64().unwrap()
     };
     let usual = changes("profiles:\n  default:\n    mode: observe\n");
     assert!(usual > 1, "asked is what would have been done");
     assert!(changes("profiles:\n  default:\n    cooldown: {down: 12h}\n") < usual);
-    assert_eq!(
-        changes("profiles:\n  default:\n    cpu: {method: off}\n"),
-        0
-    );
+    assert_eq!(changes("profiles:\n  default:\n    cpu: {method: off}\n"), 0);
 }
 
 #[test]
@@ -51,15 +37,8 @@ fn the_clusters_settings_lie_below_the_configuration_that_is_named_and_below_tha
     assert_eq!(held(&[]), [(0.0, 6.0)], "the cluster switches CPU off");
     let other = trace(&node, "other.yaml", "host: {max_cpu: 70%}\n");
     assert_eq!(held(&["--config", &other]), [(0.0, 6.0)]);
-    let on = trace(
-        &node,
-        "on.yaml",
-        "profiles: {default: {cpu: {method: vcpus}}}\n",
-    );
-    assert!(
-        held(&["--config", &on]).len() > 1,
-        "this file says otherwise"
-    );
+    let on = trace(&node, "on.yaml", "profiles: {default: {cpu: {method: vcpus}}}\n");
+    assert!(held(&["--config", &on]).len() > 1, "this file says otherwise");
     node.write("etc/pve/vm-autoscale/config.yaml", "nonsense: 1\n");
     let run = backtest(&node, &["--trace", &file]);
     assert_eq!(run.code, Some(0), "{run:?}");
@@ -81,10 +60,7 @@ fn a_trace_that_is_called_by_a_vms_number_is_sized_by_that_vms_section() {
         let report = backtest(&node, &asked).json();
         let least = |list: &str| {
             let allocations = pairs(&report["vms"][0][list]);
-            allocations
-                .iter()
-                .map(|(_, amount)| *amount)
-                .fold(f64::INFINITY, f64::min)
+            allocations.iter().map(|(_, amount)| *amount).fold(f64::INFINITY, f64::min)
         };
         (least("cpu"), least("memory"), report["notes"].clone())
     };
@@ -131,11 +107,7 @@ fn a_note_says_that_a_budget_is_not_simulated() {
     let node = node();
     let file = trace(&node, "office.csv", OFFICE);
     for (profile, has_note) in [("{}", false), ("{budget: {cpu: {per_day: 2}}}", true)] {
-        let config = trace(
-            &node,
-            "try.yaml",
-            &format!("profiles: {{default: {profile}}}"),
-        );
+        let config = trace(&node, "try.yaml", &format!("profiles: {{default: {profile}}}"));
         let run = backtest(&node, &["--config", &config, "--trace", &file]);
         assert_eq!(run.code, Some(0), "{run:?}");
         assert_eq!(run.stdout.contains("ignores `budget`"), has_note, "{run:?}");

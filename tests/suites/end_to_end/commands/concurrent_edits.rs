@@ -6,17 +6,13 @@ use crate::support::{MORE_OF_BOTH, Node, QUICK, Run, Vm, eventually};
 /// Runs the agent's `command`, and `edit` while the `program` of that command starts.
 fn with_edit(node: &Node, program: &str, command: &[&str], edit: impl FnOnce() + Send) -> Run {
     node.write_config(&format!("{QUICK}{MORE_OF_BOTH}    mode: recommend\n"));
-    node.faults(&format!(
-        "- {{command: {program}, args: set, times: 1, do: delay, seconds: 5}}\n"
-    ));
+    node.faults(&format!("- {{command: {program}, args: set, times: 1, do: delay, seconds: 5}}\n"));
     let daemon = node.daemon();
     daemon.eventually("the agent decides", |state| state["vms"].is_array());
     let fired = node.state("faults.log");
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            eventually("the command starts", || {
-                fired.metadata().is_ok_and(|log| log.len() > 0)
-            });
+            eventually("the command starts", || fired.metadata().is_ok_and(|log| log.len() > 0));
             edit();
         });
         node.agent(command)
@@ -60,7 +56,5 @@ fn the_release_of_an_unchanged_vm_keeps_a_tag_that_an_admin_adds_meanwhile() {
     let run = with_edit(&node, "qm", &["release", "101"], edit);
     assert!(node.conf(101).contains("prod\n"), "{run:?}");
     let _daemon = node.daemon();
-    eventually("the next attempt removes the opt-in", || {
-        node.conf(101).contains("tags: prod\n")
-    });
+    eventually("the next attempt removes the opt-in", || node.conf(101).contains("tags: prod\n"));
 }

@@ -13,15 +13,9 @@ fn doctor_finds_a_prepared_vm_well_and_says_what_each_method_does() {
     assert_eq!(silent.code, Some(3), "{silent:?}");
     assert!(silent.stdout.contains("FAIL") && silent.stdout.contains("the agent does not run"));
     let daemon = node.daemon();
-    daemon.eventually("the agent has decided", |state| {
-        state["vms"][0]["vmid"] == 101
-    });
+    daemon.eventually("the agent has decided", |state| state["vms"][0]["vmid"] == 101);
     let brief = node.agent(["doctor"]);
-    assert_eq!(
-        (brief.code, brief.stdout.lines().count()),
-        (Some(0), 1),
-        "{brief:?}"
-    );
+    assert_eq!((brief.code, brief.stdout.lines().count()), (Some(0), 1), "{brief:?}");
     assert!(brief.stdout.starts_with("No problems: PASS "), "{brief:?}");
     let run = node.agent(["doctor", "--all"]);
     assert_eq!(run.code, Some(0), "{run:?}");
@@ -35,9 +29,7 @@ fn doctor_finds_a_prepared_vm_well_and_says_what_each_method_does() {
     ] {
         assert!(run.stdout.contains(text), "{text}: {}", run.stdout);
     }
-    let json = node
-        .agent(["doctor", "101", "--output-format", "json"])
-        .json();
+    let json = node.agent(["doctor", "101", "--output-format", "json"]).json();
     assert_eq!(json["vms"][0]["vcpus"]["can"], "now");
 }
 
@@ -77,12 +69,7 @@ fn doctor_reports_a_faulty_configuration_and_checks_the_rest() {
     node.write_config("hosst: {}\n");
     let run = node.agent(["doctor", "--all"]);
     assert_eq!(run.code, Some(3), "{run:?}");
-    let parts = [
-        "hosst",
-        "the agent does not run",
-        "Proxmox VE 9",
-        "VM 101 (web)",
-    ];
+    let parts = ["hosst", "the agent does not run", "Proxmox VE 9", "VM 101 (web)"];
     for text in parts {
         assert!(run.stdout.contains(text), "{text}: {}", run.stdout);
     }
@@ -98,20 +85,13 @@ fn doctor_ends_with_the_counts_of_its_findings() {
     let run = node.agent(["doctor", "--all"]);
     let found = |word: &str| {
         let lines = run.stdout.lines();
-        lines
-            .filter(|line| line.starts_with(&format!("  {word} ")))
-            .count()
+        lines.filter(|line| line.starts_with(&format!("  {word} "))).count()
     };
     let counts = (found("PASS"), found("WARN"), found("FAIL"));
     assert!(counts.0 >= 6 && counts.1 >= 1, "{}", run.stdout);
     let (pass, warn, fail) = counts;
     let last = format!("PASS {pass}, WARN {warn}, FAIL {fail}");
-    assert_eq!(
-        run.stdout.lines().last(),
-        Some(last.as_str()),
-        "{}",
-        run.stdout
-    );
+    assert_eq!(run.stdout.lines().last(), Some(last.as_str()), "{}", run.stdout);
     let json = node.agent(["doctor", "--output-format", "json"]).json();
     let summary = serde_json::json!({"pass": pass, "warn": warn, "fail": fail});
     assert_eq!(json["summary"], summary);
@@ -128,10 +108,7 @@ fn doctor_names_an_unmanaged_vm_that_waits_for_a_power_cycle() {
     node.write_config(&format!("{QUICK}{MORE_OF_BOTH}"));
     assert!(!node.agent(["doctor"]).stdout.contains("VM 101"));
     let prepared = node.agent(["prepare", "101", "--yes"]);
-    assert!(
-        prepared.stdout.ends_with("  qm reboot 101\n"),
-        "{prepared:?}"
-    );
+    assert!(prepared.stdout.ends_with("  qm reboot 101\n"), "{prepared:?}");
     let text = node.agent(["doctor"]).stdout;
     assert!(text.starts_with("WARN Run `qm reboot 101`"), "{text}");
 }
@@ -140,23 +117,15 @@ fn doctor_names_an_unmanaged_vm_that_waits_for_a_power_cycle() {
 fn doctor_warns_about_each_vm_whose_monitor_gives_no_statistics() {
     use MonitorState::{Answers, CutOff, Fails, Garbage, Hangs, Refuses};
     let states = [Answers, Hangs, Refuses, Garbage, Fails, CutOff];
-    let node = Node::with(
-        (101..)
-            .zip(states)
-            .map(|(id, state)| Vm::new(id).monitor(state)),
-    );
+    let node = Node::with((101..).zip(states).map(|(id, state)| Vm::new(id).monitor(state)));
     node.write_config(QUICK);
     let json = node.agent(["doctor", "--output-format", "json"]).json();
-    let warned = json["vms"].as_array().unwrap().iter().map(|vm| {
-        vm["attention"]
-            .to_string()
-            .contains("the VM's memory cannot be measured")
-    });
-    assert_eq!(
-        Vec::from_iter(warned),
-        [false, true, true, true, true, true],
-        "{json}"
-    );
+    let warned = json["vms"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|vm| vm["attention"].to_string().contains("the VM's memory cannot be measured"));
+    assert_eq!(Vec::from_iter(warned), [false, true, true, true, true, true], "{json}");
 }
 
 #[test]
@@ -179,29 +148,17 @@ fn the_optional_preparation_names_each_vm_alone_because_a_selection_would_not_ge
     let text = node.agent(["doctor", "--all"]).stdout;
     let line = "for vm in 101 102; do vm-autoscale prepare $vm; done";
     assert!(text.contains(line), "{text}");
-    assert!(
-        node.agent(["prepare", "101"])
-            .stdout
-            .contains("slots for vCPUs")
-    );
+    assert!(node.agent(["prepare", "101"]).stdout.contains("slots for vCPUs"));
 }
 
 #[test]
 fn doctor_names_the_settings_of_zfs_and_khugepaged_only_on_a_node_that_needs_them() {
-    let vm = |id| {
-        Vm::new(id)
-            .without_hotplug()
-            .without("balloon")
-            .memory(8192)
-    };
+    let vm = |id| Vm::new(id).without_hotplug().without("balloon").memory(8192);
     let shape = |scenario: &mut crate::support::scenario::Scenario| {
         scenario.node.memory_mib = 18 * 1024;
         // The agent leaves the admin's value alone.
         scenario.node.max_ptes_none = 510;
-        scenario.node.arc = Some(crate::support::scenario::Arc {
-            size_mib: 2048,
-            min_mib: 512,
-        });
+        scenario.node.arc = Some(crate::support::scenario::Arc { size_mib: 2048, min_mib: 512 });
     };
     let node = Node::shaped(shape, [vm(101), vm(102).stopped()]);
     std::fs::create_dir_all(node.path("sys/module/zfs/parameters")).unwrap();
@@ -255,10 +212,7 @@ fn doctor_names_a_changed_khugepaged_for_a_vm_that_can_grow_or_shrinks_always() 
 fn doctor_warns_of_an_old_qemu_server_only_while_a_vm_has_pending_options() {
     let node = Node::with([Vm::stock(101)]);
     std::fs::create_dir_all(node.path("var/lib/dpkg")).unwrap();
-    node.write(
-        "var/lib/dpkg/status",
-        "Package: qemu-server\nVersion: 8.3.12\n",
-    );
+    node.write("var/lib/dpkg/status", "Package: qemu-server\nVersion: 8.3.12\n");
     let warns = || node.agent(["doctor"]).stdout.contains("qemu-server 8.3.12");
     assert!(!warns());
     node.qm(["set", "101", "--cores", "3"]).succeeded();

@@ -1,10 +1,6 @@
 //! Tests of the commands that an admin runs. This file tests their common parts: errors, help and output.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod concurrent_edits;
 mod doctor;
@@ -221,11 +217,8 @@ impl<'de> serde::de::Visitor<'de> for KeysOnceVisitor {
 
 #[test]
 fn no_command_deletes_a_line_that_proxmox_ve_does_not_understand() {
-    let node = Node::with([
-        Vm::new(101).cores(8).cpu(6.5),
-        Vm::new(102).tags(""),
-        Vm::new(103).tags(""),
-    ]);
+    let node =
+        Node::with([Vm::new(101).cores(8).cpu(6.5), Vm::new(102).tags(""), Vm::new(103).tags("")]);
     // The agent itself does not know the options of each version.
     node.set_conf(101, "mykey", Some("precious"));
     node.set_conf(102, "mykey", Some("precious"));

@@ -22,16 +22,8 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
     assert!(done.stdout.contains("power cycle"), "{}", done.stdout);
     assert_eq!(node.vm(101).vcpus, 2, "nothing changes while it runs");
     let run = node.agent(["prepare", "101"]);
-    assert!(
-        run.stdout.contains("no setting has to be changed"),
-        "{}",
-        run.stdout
-    );
-    assert!(
-        run.stdout.contains("Waits for a power cycle"),
-        "{}",
-        run.stdout
-    );
+    assert!(run.stdout.contains("no setting has to be changed"), "{}", run.stdout);
+    assert!(run.stdout.contains("Waits for a power cycle"), "{}", run.stdout);
     node.qm(["reboot", "101"]).succeeded();
     node.await_boot(101);
     let vm = node.vm(101);
@@ -52,10 +44,9 @@ fn prepare_uses_the_maximum_of_an_unmanaged_vm_and_reports_a_vm_that_would_not_s
     let node = Node::with([vm(101), vm(102)]);
     node.set_conf(102, "cores", Some("32"));
     node.write_config("vms: {101: {cpu: {max: 4}}}\n");
-    for (command, words) in [
-        ("prepare", "2 cores to 4 cores"),
-        ("doctor", "2 of the 4 cores that you allow"),
-    ] {
+    for (command, words) in
+        [("prepare", "2 cores to 4 cores"), ("doctor", "2 of the 4 cores that you allow")]
+    {
         let shown = node.agent([command, "101"]).stdout;
         assert!(shown.contains(words), "{shown}");
     }
@@ -71,18 +62,12 @@ fn a_vm_whose_next_start_is_in_doubt_is_not_called_ready() {
     node.set_conf(101, "args", Some("-cpu host"));
     node.set_conf(102, "numa", None);
     node.write_config("");
-    for (vm, words) in [
-        ("101", "unknown whether the VM starts"),
-        ("102", "does not start"),
-    ] {
+    for (vm, words) in [("101", "unknown whether the VM starts"), ("102", "does not start")] {
         for command in ["prepare", "doctor"] {
             let run = node.agent([command, vm]);
             let text = run.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(run.code == Some(3) && text.contains(words), "{run:?}");
-            assert!(
-                !text.contains("is ready") && !text.contains("no fault found"),
-                "{run:?}"
-            );
+            assert!(!text.contains("is ready") && !text.contains("no fault found"), "{run:?}");
         }
     }
 }
@@ -104,14 +89,8 @@ fn release_puts_everything_back_and_the_vm_is_left_alone() {
     let run = node.agent(["release", "101"]).succeeded();
     assert!(run.stdout.contains("no longer managed"), "{}", run.stdout);
     let conf = node.conf(101);
-    assert!(
-        conf.contains("vcpus: 1\n") && conf.contains("balloon: 1024"),
-        "{conf}"
-    );
-    assert!(
-        !conf.contains("shares") && !conf.contains("autoscale"),
-        "{conf}"
-    );
+    assert!(conf.contains("vcpus: 1\n") && conf.contains("balloon: 1024"), "{conf}");
+    assert!(!conf.contains("shares") && !conf.contains("autoscale"), "{conf}");
     assert!(!node.path("etc/pve/vm-autoscale/vms/101.json").exists());
     eventually("its vCPUs are back", || node.vm(101).vcpus == 1);
     daemon.eventually("the guest is not managed", |state| {
@@ -166,17 +145,12 @@ fn a_vm_that_the_file_selects_is_released_offline_and_stays_released() {
 #[test]
 fn a_prepare_that_fails_leaves_the_configured_options_for_the_release() {
     let node = Node::with([Vm::new(101).cores(4).without("vcpus").cpu(0.2)]);
-    node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    cpu: {{max: 8, method: vcpus}}\n"
-    ));
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    cpu: {{max: 8, method: vcpus}}\n"));
     let daemon = node.daemon();
     eventually("the VM shrinks", || daemon.log().contains("vCPUs 4 →"));
     let lock = node.lock_config(101);
     let failed = node.agent(["prepare", "101", "--yes"]);
-    assert!(
-        failed.code == Some(1) && failed.stderr.contains("lock"),
-        "{failed:?}"
-    );
+    assert!(failed.code == Some(1) && failed.stderr.contains("lock"), "{failed:?}");
     drop(lock);
     node.agent(["release", "101"]).succeeded();
     assert!(!node.conf(101).contains("vcpus:"), "{}", node.conf(101));

@@ -46,9 +46,7 @@ fn the_agent_repairs_a_revert_of_its_vcpus_after_a_pause() {
     decides(&daemon, 3);
     assert!(!node.conf(101).contains("delete: vcpus"));
     run(&node, "resume");
-    eventually("the deletion is pending again", || {
-        node.conf(101).contains("delete: vcpus")
-    });
+    eventually("the deletion is pending again", || node.conf(101).contains("delete: vcpus"));
     assert_eq!(node.vm(101).vcpus, 4, "the running guest keeps its vCPUs");
     daemon.stop();
     power_cycle(&node, 101);
@@ -63,8 +61,7 @@ fn an_edit_that_the_agent_cannot_repair_is_one_problem_with_its_remedy() {
     qm(&node, "set 101 --hotplug memory");
     let problems = |state: &serde_json::Value| {
         let all = state["problems"].as_array().into_iter().flatten();
-        all.filter(|it| it["what"].to_string().contains("-start"))
-            .count()
+        all.filter(|it| it["what"].to_string().contains("-start")).count()
     };
     daemon.eventually("the VM has one problem", |state| problems(state) == 1);
     let found = doctor(&node, 101);
@@ -106,11 +103,7 @@ fn an_undo_and_a_release_give_the_same_vm_in_either_order() {
         run(&node, line);
     }
     for (vm, original) in (101..).zip(original) {
-        assert_eq!(
-            (node.vm(vm).vcpus, node.vm(vm).balloon_target_mib),
-            (2, 4096),
-            "{vm}"
-        );
+        assert_eq!((node.vm(vm).vcpus, node.vm(vm).balloon_target_mib), (2, 4096), "{vm}");
         power_cycle(&node, vm);
         assert_eq!(without_tag(node.conf(vm)), original, "{vm}");
     }
@@ -120,17 +113,9 @@ fn an_undo_and_a_release_give_the_same_vm_in_either_order() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn an_undo_is_no_edit_by_hand_and_warns_of_a_guest_that_needs_more() {
-    let node = prepared([Vm::stock(101)
-        .memory(4096)
-        .tags("autoscale")
-        .uses_memory(200.0)]);
-    node.write(
-        "etc/pve/nodes/pve1/qemu-server/102.conf",
-        &plain(102).set("balloon", 0).config(),
-    );
-    eventually("the node lists the VM", || {
-        node.read("etc/pve/.vmlist").contains("\"102\"")
-    });
+    let node = prepared([Vm::stock(101).memory(4096).tags("autoscale").uses_memory(200.0)]);
+    node.write("etc/pve/nodes/pve1/qemu-server/102.conf", &plain(102).set("balloon", 0).config());
+    eventually("the node lists the VM", || node.read("etc/pve/.vmlist").contains("\"102\""));
     qm(&node, "start 102");
     let daemon = started(&node);
     node.await_test_of_virtio_mem();
@@ -171,16 +156,9 @@ fn a_percentage_refers_to_the_same_size_after_a_clone_or_a_rollback() {
     let _daemon = started(&node);
     for vm in [101, 102] {
         eventually("the copy starts with its size", || {
-            !node
-                .conf(vm)
-                .split("[grown]")
-                .next()
-                .unwrap()
-                .contains("vcpus")
+            !node.conf(vm).split("[grown]").next().unwrap().contains("vcpus")
         });
-        let advice = node
-            .agent(["prepare", &vm.to_string(), "--output-format", "json"])
-            .json();
+        let advice = node.agent(["prepare", &vm.to_string(), "--output-format", "json"]).json();
         assert_eq!(advice["growth"]["cpu"]["most"], 4.0, "{advice}");
     }
 }

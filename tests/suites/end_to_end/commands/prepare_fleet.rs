@@ -10,11 +10,7 @@ pub(super) const LIMITS: &str =
     "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
 
 pub(super) fn plain(id: u32) -> Vm {
-    let vm = Vm::new(id)
-        .without("hotplug")
-        .without("numa")
-        .cores(2)
-        .memory(4096);
+    let vm = Vm::new(id).without("hotplug").without("numa").cores(2).memory(4096);
     vm.without("vcpus").without("balloon").set("ostype", "l26")
 }
 
@@ -54,24 +50,17 @@ pub(super) fn sorted(config: String) -> Vec<String> {
 pub(super) fn power_cycle(node: &Node, vm: u32) {
     let pid = node.vm(vm).pid;
     node.qm(["reboot", &vm.to_string()]).succeeded();
-    eventually("the VM runs again", || {
-        node.running_vm(vm).is_some_and(|vm| vm.pid != pid)
-    });
+    eventually("the VM runs again", || node.running_vm(vm).is_some_and(|vm| vm.pid != pid));
 }
 
 /// The CPUs and the MiB of each running guest.
 fn sizes(node: &Node) -> BTreeMap<u32, (u32, u64)> {
     let truth = node.truth();
-    let vms = truth.vms.iter().map(|(id, vm)| {
-        (
-            *id,
-            (vm.vcpus_online, vm.balloon_mib + vm.plugged_mib / 64 * 64),
-        )
-    });
-    let containers = truth
-        .containers
+    let vms = truth
+        .vms
         .iter()
-        .map(|(id, ct)| (*id, (ct.cpus, ct.memory_mib as u64)));
+        .map(|(id, vm)| (*id, (vm.vcpus_online, vm.balloon_mib + vm.plugged_mib / 64 * 64)));
+    let containers = truth.containers.iter().map(|(id, ct)| (*id, (ct.cpus, ct.memory_mib as u64)));
     vms.chain(containers).collect()
 }
 
@@ -92,12 +81,7 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     node.write_config(LIMITS);
     let configs = || -> Vec<_> {
         let of_containers = before.range(200..).map(|(id, _)| node.ct_conf(*id));
-        vms()
-            .chain([124])
-            .map(|id| node.conf(id))
-            .chain(of_containers)
-            .map(sorted)
-            .collect()
+        vms().chain([124]).map(|id| node.conf(id)).chain(of_containers).map(sorted).collect()
     };
     let original = configs();
     let shown = node.agent(["prepare", "--all"]);
@@ -129,14 +113,8 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
             load(&node, id, f64::from(cpus) + 0.5, 100.0);
         }
         for &(&id, &(cpus, mib)) in group {
-            eventually(&format!("guest {id} gets more CPUs"), || {
-                sizes(&node)[&id].0 > cpus
-            });
-            let full = if id < 200 {
-                mib as f64 * 0.97 - 250.0
-            } else {
-                mib as f64 * 0.97
-            };
+            eventually(&format!("guest {id} gets more CPUs"), || sizes(&node)[&id].0 > cpus);
+            let full = if id < 200 { mib as f64 * 0.97 - 250.0 } else { mib as f64 * 0.97 };
             load(&node, id, f64::from(cpus) + 0.5, full);
         }
         for &(&id, &(cpus, mib)) in group {
@@ -181,12 +159,7 @@ fn a_failure_stops_no_other_guest_and_an_undo_keeps_later_edits() {
     let original = [102, 104].map(|id| sorted(node.conf(id)));
     let pending = node.agent(["prepare", "--all", "--yes"]);
     assert_eq!(pending.code, Some(1), "{pending:?}");
-    assert!(
-        pending
-            .stdout
-            .contains("3 guests prepared, 0 unchanged, 1 failed"),
-        "{pending:?}"
-    );
+    assert!(pending.stdout.contains("3 guests prepared, 0 unchanged, 1 failed"), "{pending:?}");
     node.write_config(&LIMITS.replace("150", "200"));
     set_pending(&node, "prepare 102 --yes");
     assert!(node.conf(102).contains("size=4096M"));
@@ -209,14 +182,9 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
     assert!(seen.contains("floating  = 4096") && seen.contains("kvm_arguments"));
     seen += &node.read("etc/pve/vm-autoscale/prepared/101.json");
     power_cycle(&node, 101);
-    assert!(
-        node.conf(101)
-            .contains(&format!("deflate-on-oom=on {args}\n"))
-    );
+    assert!(node.conf(101).contains(&format!("deflate-on-oom=on {args}\n")));
     daemon.eventually("the balloon is no need", |state| {
-        state["vms"][0]["memory"]["need"]
-            .as_f64()
-            .is_some_and(|need| need < 1000.0)
+        state["vms"][0]["memory"]["need"].as_f64().is_some_and(|need| need < 1000.0)
     });
     load(&node, 101, 0.1, 4600.0);
     eventually("the agent adds memory", || {
@@ -244,15 +212,11 @@ fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
     set_pending(&node, "prepare 101 --deflate-on-oom --yes");
     power_cycle(&node, 101);
     node.await_boot(101);
-    eventually("the balloon has its size", || {
-        node.vm(101).balloon_mib == 4096
-    });
+    eventually("the balloon has its size", || node.vm(101).balloon_mib == 4096);
     load(&node, 101, 0.1, 4600.0);
     eventually("the guest takes memory", || node.vm(101).balloon_mib > 4600);
     load(&node, 101, 0.1, 500.0);
-    eventually("its program has ended", || {
-        node.vm(101).memory_used_mib < 1500.0
-    });
+    eventually("its program has ended", || node.vm(101).memory_used_mib < 1500.0);
     node.agent(["prepare", "101", "--undo"]);
     let daemon = started(&node);
     daemon.eventually("the agent knows the need", |state| {
@@ -260,9 +224,7 @@ fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
         need.is_some_and(|need| need < 2000.0)
     });
     run(&node, "release 101");
-    eventually("the guest has its size", || {
-        node.vm(101).balloon_mib <= 4096
-    });
+    eventually("the guest has its size", || node.vm(101).balloon_mib <= 4096);
     power_cycle(&node, 101);
     node.set_conf(101, "tags", Some("autoscale"));
     assert_eq!(sorted(node.conf(101)), original);
@@ -273,9 +235,7 @@ fn a_shrunk_vm_is_prepared_for_its_configured_size() {
     let node = Node::with([plain(101).uses_memory(200.0)]);
     node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
     let daemon = started(&node);
-    eventually("the VM is at its maximum", || {
-        node.vm(101).balloon_mib == 3072
-    });
+    eventually("the VM is at its maximum", || node.vm(101).balloon_mib == 3072);
     daemon.stop();
     node.write_config(LIMITS);
     let text = set_pending(&node, "prepare 101 --yes");
@@ -293,10 +253,7 @@ fn manage_sets_limits_without_a_configuration() {
     let _daemon = started(&node);
     for wrong in ["200%..100%", "..0%", "..1MiB", "150%"] {
         let refused = node.agent(["manage", "200", "--memory", wrong]);
-        assert!(
-            refused.code != Some(0) && !node.ct_conf(200).contains("autoscale"),
-            "{refused:?}"
-        );
+        assert!(refused.code != Some(0) && !node.ct_conf(200).contains("autoscale"), "{refused:?}");
     }
     run(&node, "manage 200 --memory ..150%");
     eventually("the container grows", || node.ct(200).memory_mib > 1100.0);

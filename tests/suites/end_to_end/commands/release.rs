@@ -39,9 +39,7 @@ The guests of select.vms stay released until `vm-autoscale manage`.
 
     let daemon = node.daemon();
     // The state file is at first that of the killed agent.
-    daemon.eventually("the agent has started", |state| {
-        state["agent"]["pid"] == daemon.pid()
-    });
+    daemon.eventually("the agent has started", |state| state["agent"]["pid"] == daemon.pid());
     manages(&daemon, &[]);
     node.agent(["manage", "102"]).succeeded();
     node.qm(["set", "103", "--tags", "autoscale"]).succeeded();
@@ -51,9 +49,7 @@ The guests of select.vms stay released until `vm-autoscale manage`.
 
     node.agent(["release", "--all", "--offline"]).succeeded();
     let daemon = node.daemon();
-    daemon.eventually("the agent has started", |state| {
-        state["agent"]["pid"] == daemon.pid()
-    });
+    daemon.eventually("the agent has started", |state| state["agent"]["pid"] == daemon.pid());
     manages(&daemon, &[]);
     node.agent(["manage", "101"]).succeeded();
     manages(&daemon, &[101]);
@@ -87,10 +83,7 @@ fn a_release_of_many_guests_goes_on_after_a_failure_and_sums_up() {
     let run = node.agent(["release", "--all", "--offline"]);
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("VM 101 is not released: "), "{run:?}");
-    assert!(
-        run.stdout.ends_with("1 guest released.\nFailed: 101\n"),
-        "{run:?}"
-    );
+    assert!(run.stdout.ends_with("1 guest released.\nFailed: 101\n"), "{run:?}");
 }
 
 #[test]
@@ -105,17 +98,10 @@ fn on_an_ordinary_node_an_impossible_hint_is_refused_and_the_emergency_stop_ends
     });
     let run = node.agent(["hint", "117", "--cpu", "64"]);
     assert_eq!(run.code, Some(1), "{run:?}");
-    assert!(
-        run.stderr
-            .contains("has 2 cores and cannot grow to 64 cores"),
-        "{run:?}"
-    );
+    assert!(run.stderr.contains("has 2 cores and cannot grow to 64 cores"), "{run:?}");
     node.agent(["hint", "117", "--cpu", "2"]).succeeded();
     let unlimited = node.agent(["hint", "200", "--cpu", "640"]);
-    assert!(
-        unlimited.stderr.contains("at most 32 cores"),
-        "{unlimited:?}"
-    );
+    assert!(unlimited.stderr.contains("at most 32 cores"), "{unlimited:?}");
 
     let screen = node.agent(["release", "--all"]).succeeded().stdout;
     assert!(screen.contains("\n19 guests released.\n"), "{screen}");
@@ -168,13 +154,7 @@ fn the_emergency_stop_works_while_the_data_directory_takes_no_file() {
 
 #[test]
 fn a_guest_of_a_group_keeps_its_cpu_limit_until_manage_names_it() {
-    let capped = |id| {
-        Vm::new(id)
-            .without("tags")
-            .vcpus(4)
-            .set("cpulimit", 1)
-            .cpu(3.0)
-    };
+    let capped = |id| Vm::new(id).without("tags").vcpus(4).set("cpulimit", 1).cpu(3.0);
     let node = Node::with([capped(101), capped(102)]);
     node.write_config(&format!("{QUICK}select: {{vms: [100-101]}}\n"));
     let daemon = node.daemon();

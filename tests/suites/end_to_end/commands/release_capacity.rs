@@ -56,17 +56,12 @@ fn a_release_gives_back_what_fits_and_the_rest_is_served_until_there_is_capacity
     let (node, daemon) = overcommitted();
     let run = node.agent(["release", "--all"]);
     // The releases run at the same time, and only one of them gets the memory.
-    let (restored, waiting): (Vec<u32>, Vec<u32>) = VMS
-        .iter()
-        .partition(|vm| node.vm(**vm).balloon_target_mib == OWN);
+    let (restored, waiting): (Vec<u32>, Vec<u32>) =
+        VMS.iter().partition(|vm| node.vm(**vm).balloon_target_mib == OWN);
     let ([restored], [first, second, third]) = (&restored[..], &waiting[..]) else {
         panic!("{:?}: {run:?}", sizes(&node));
     };
-    assert!(
-        waiting
-            .iter()
-            .all(|vm| node.vm(*vm).balloon_target_mib == REDUCED)
-    );
+    assert!(waiting.iter().all(|vm| node.vm(*vm).balloon_target_mib == REDUCED));
     let last_line = format!("Not released yet: {first}, {second}, {third}\n");
     assert!(run.stdout.ends_with(&last_line), "{run:?}");
     says(&run, " are not released yet: the node lacks ");
@@ -80,9 +75,7 @@ fn a_release_gives_back_what_fits_and_the_rest_is_served_until_there_is_capacity
 
     node.qm(["stop", &restored.to_string()]).succeeded();
     daemon.eventually("two more VMs fit", |state| {
-        state["releases"]
-            .as_array()
-            .is_some_and(|all| all.len() == 1)
+        state["releases"].as_array().is_some_and(|all| all.len() == 1)
     });
     let mut now = sizes(&node);
     now.sort();
@@ -116,12 +109,7 @@ fn a_release_leaves_the_memory_of_a_vm_that_is_migrating_in() {
     let (node, daemon) = overcommitted();
     let arriving = Vm::new(120).tags("").without("balloon").memory(OWN / 2);
     node.place_on("pve2", arriving.uses_memory(1500.0));
-    node.control(&Command::Incoming {
-        vm: 120,
-        mib_per_s: 1.0,
-        balloon_mib: None,
-        last_vcpu: 0,
-    });
+    node.control(&Command::Incoming { vm: 120, mib_per_s: 1.0, balloon_mib: None, last_vcpu: 0 });
     eventually("the migration has begun", || {
         node.path("sys/fs/cgroup/qemu.slice/120.scope").exists()
     });
@@ -139,10 +127,7 @@ fn a_release_without_the_agent_leaves_the_rest_to_the_next_agent() {
     let run = node.agent(["release", "--all", "--offline"]);
     says(&run, "Without the agent, nothing gives them more memory");
     assert_eq!(sizes(&node), [OWN, REDUCED, REDUCED, REDUCED]);
-    says(
-        &node.agent(["release", "102"]),
-        "VM 102 is not released yet",
-    );
+    says(&node.agent(["release", "102"]), "VM 102 is not released yet");
 
     node.agent(["release", "102", "--force"]).succeeded();
     node.qm(["stop", "101"]).succeeded();
@@ -168,8 +153,7 @@ fn releases_that_another_node_requests_at_once_do_not_count_on_the_same_capacity
         open.is_some_and(|all| all.len() == 3 && all.iter().all(lacks))
     });
     assert_eq!(sizes(&node).iter().sum::<u64>(), OWN + 3 * REDUCED);
-    VMS.into_iter()
-        .for_each(|vm| request(vm, r#", "force": true"#));
+    VMS.into_iter().for_each(|vm| request(vm, r#", "force": true"#));
     eventually("all have their size", || sizes(&node) == [OWN; 4]);
 }
 
@@ -178,9 +162,7 @@ fn doctor_warns_only_beyond_the_safe_limit() {
     let (node, _daemon) = overcommitted();
     let warns = || {
         let text = node.agent(["doctor"]).stdout;
-        Vec::from_iter(text.split_whitespace())
-            .join(" ")
-            .contains("Stop, migrate or shrink VMs by")
+        Vec::from_iter(text.split_whitespace()).join(" ").contains("Stop, migrate or shrink VMs by")
     };
     assert!(warns());
     node.qm(["stop", "104"]).succeeded();
@@ -190,11 +172,7 @@ fn doctor_warns_only_beyond_the_safe_limit() {
 
 #[test]
 fn a_vm_that_the_node_killed_is_an_error_with_its_name_also_if_it_is_not_managed() {
-    let node = Node::with([
-        Vm::new(101),
-        Vm::new(102).name("payroll").tags(""),
-        Vm::new(103),
-    ]);
+    let node = Node::with([Vm::new(101), Vm::new(102).name("payroll").tags(""), Vm::new(103)]);
     node.write_config("check_interval: 1s\n");
     let daemon = node.daemon();
     crate::hand::decides(&daemon, 2);
@@ -202,18 +180,12 @@ fn a_vm_that_the_node_killed_is_an_error_with_its_name_also_if_it_is_not_managed
     crate::hand::decides(&daemon, 4);
     assert!(!daemon.log().contains("OOM"), "a stop is no kill");
 
-    node.write(
-        "sys/fs/cgroup/qemu.slice/memory.events",
-        "oom 0\noom_kill 1\n",
-    );
+    node.write("sys/fs/cgroup/qemu.slice/memory.events", "oom 0\noom_kill 1\n");
     node.control(&Command::Stop { vm: 102 });
     daemon.says("VM 102 (payroll): the node ran out of memory");
     let log = daemon.log();
     let is_error = |line: &str| line.contains("ERROR") && line.contains("QEMU of payroll");
-    assert!(
-        log.lines().any(is_error) && !log.contains("VM 103 (vm103): the node"),
-        "{log}"
-    );
+    assert!(log.lines().any(is_error) && !log.contains("VM 103 (vm103): the node"), "{log}");
     eventually("status names the VM", || {
         let status = node.agent(["status"]);
         status.code == Some(3) && status.stdout.contains("payroll")

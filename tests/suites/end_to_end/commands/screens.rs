@@ -24,9 +24,7 @@ fn a_minimum_and_a_maximum_set_the_same_limits_as_a_range() {
         first.is_object() && first == second
     });
 
-    let text = run(&node, "limits 101 --max-cpu 4 --for 1h")
-        .succeeded()
-        .stdout;
+    let text = run(&node, "limits 101 --max-cpu 4 --for 1h").succeeded().stdout;
     assert!(text.contains("CPU: at most 4 cores"), "{text}");
     let text = run(&node, "limits 101 --min-cpu 3").succeeded().stdout;
     assert!(text.contains("at least 3 cores, at most 4 cores"), "{text}");
@@ -56,16 +54,9 @@ fn contradicting_limits_are_refused_before_the_agent_is_asked() {
 #[test]
 fn ranges_and_rare_commands_are_only_in_the_long_help() {
     let node = Node::with([Vm::new(101)]);
-    for (command, rare) in [
-        ("manage ", "MIN..MAX"),
-        ("limits ", "MIN..MAX"),
-        ("", "make-room"),
-    ] {
+    for (command, rare) in [("manage ", "MIN..MAX"), ("limits ", "MIN..MAX"), ("", "make-room")] {
         let help = |option| run(&node, &format!("{command}{option}")).succeeded().stdout;
-        assert!(
-            !help("-h").contains(rare) && help("--help").contains(rare),
-            "{command}"
-        );
+        assert!(!help("-h").contains(rare) && help("--help").contains(rare), "{command}");
     }
 }
 
@@ -75,17 +66,10 @@ fn manage_names_the_reboot_with_the_range_and_status_in_its_first_line() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     daemon.eventually("the agent runs", |_| true);
-    let text = run(&node, "manage 101 --max-cpu 4 --prepare")
-        .succeeded()
-        .stdout;
-    assert!(
-        text.contains("that you allow. Run `qm reboot 101`."),
-        "{text}"
-    );
+    let text = run(&node, "manage 101 --max-cpu 4 --prepare").succeeded().stdout;
+    assert!(text.contains("that you allow. Run `qm reboot 101`."), "{text}");
     eventually("status names the reboot", || {
-        run(&node, "status")
-            .stdout
-            .starts_with("Run `qm reboot 101`")
+        run(&node, "status").stdout.starts_with("Run `qm reboot 101`")
     });
 }
 
@@ -116,9 +100,6 @@ fn explain_begins_with_the_reclaimed_memory_and_status_cuts_nothing() {
         process.env("COLUMNS", width.to_string());
         let text = Run::execute(process, "status").stdout;
         let is_whole = |line: &str| line.chars().count() <= width && !line.contains('…');
-        assert!(
-            text.contains("vm102") && text.lines().all(is_whole),
-            "{text}"
-        );
+        assert!(text.contains("vm102") && text.lines().all(is_whole), "{text}");
     }
 }

@@ -17,9 +17,7 @@ fn node() -> (Node, Daemon) {
     ]);
     node.write("etc/pve/nodes/pve2/qemu-server/301.conf", "name: far\n");
     node.write("etc/pve/user.cfg", "pool:office::104::\n");
-    eventually("the cluster lists VM 301", || {
-        node.read("etc/pve/.vmlist").contains("\"301\"")
-    });
+    eventually("the cluster lists VM 301", || node.read("etc/pve/.vmlist").contains("\"301\""));
     node.write_config(QUICK);
     let daemon = node.daemon();
     daemon.eventually("the agent runs", |_| true);
@@ -31,9 +29,7 @@ fn run(node: &Node, command: &str) -> Run {
 }
 
 fn tagged(node: &Node) -> Vec<u32> {
-    (101..=106)
-        .filter(|id| node.conf(*id).contains("tags: autoscale"))
-        .collect()
+    (101..=106).filter(|id| node.conf(*id).contains("tags: autoscale")).collect()
 }
 
 fn vmids(list: &Value) -> Vec<u64> {
@@ -44,11 +40,8 @@ fn vmids(list: &Value) -> Vec<u64> {
 #[test]
 fn names_pools_and_tags_add_up_and_a_template_is_left_out() {
     let (node, _daemon) = node();
-    let managed = run(
-        &node,
-        "manage WEB-* --pool office --tag prod --output-format json",
-    )
-    .succeeded();
+    let managed =
+        run(&node, "manage WEB-* --pool office --tag prod --output-format json").succeeded();
     assert_eq!(vmids(&managed.json()["guests"]), [101, 102, 103, 104]);
     assert_eq!(tagged(&node), [101, 102, 103, 104]);
 
@@ -58,10 +51,7 @@ fn names_pools_and_tags_add_up_and_a_template_is_left_out() {
 
     node.write_config(QUICK);
     let all = run(&node, "manage --all").succeeded().stdout;
-    assert!(
-        all.contains("1 guest opted in, 4 already managed."),
-        "{all}"
-    );
+    assert!(all.contains("1 guest opted in, 4 already managed."), "{all}");
     assert_eq!(tagged(&node), [101, 102, 103, 104, 105]);
 }
 
@@ -72,22 +62,11 @@ fn a_failure_does_not_stop_the_rest_and_a_node_without_an_answer_is_named() {
     let managed = run(&node, "manage 101-103 far nosuch");
     assert_eq!(managed.code, Some(1), "{managed:?}");
     assert_eq!(tagged(&node), [102, 103]);
-    assert!(
-        managed.stdout.contains("2 guests opted in, 1 failed."),
-        "{managed:?}"
-    );
-    for message in [
-        "VM 101 (web-1): ",
-        "node pve2 did not answer",
-        "the name nosuch",
-    ] {
+    assert!(managed.stdout.contains("2 guests opted in, 1 failed."), "{managed:?}");
+    for message in ["VM 101 (web-1): ", "node pve2 did not answer", "the name nosuch"] {
         assert!(managed.stderr.contains(message), "{managed:?}");
     }
-    assert!(
-        run(&node, "manage 301")
-            .stderr
-            .contains("node pve2 did not answer")
-    );
+    assert!(run(&node, "manage 301").stderr.contains("node pve2 did not answer"));
     assert_eq!(run(&node, "manage").code, Some(2));
 }
 
@@ -102,14 +81,10 @@ fn the_ledger_of_a_selection_has_only_its_lines_and_their_total() {
     daemon.await_decisions(4);
     assert!(daemon.stop().success());
 
-    let mut ledger = run(&node, "ledger web-2 --pool office --output-format json")
-        .succeeded()
-        .json();
+    let mut ledger =
+        run(&node, "ledger web-2 --pool office --output-format json").succeeded().json();
     // The time before `manage` can have lines of its own.
-    ledger["lines"]
-        .as_array_mut()
-        .unwrap()
-        .retain(|line| line["plan"] != "");
+    ledger["lines"].as_array_mut().unwrap().retain(|line| line["plan"] != "");
     assert_eq!(vmids(&ledger["lines"]), [102, 104]);
     let seconds = |of: &Value| of["seconds"].as_i64().unwrap() + of["unseen"].as_i64().unwrap();
     assert_eq!(
@@ -132,10 +107,7 @@ fn history_shows_only_the_events_between_from_and_to_with_and_without_the_agent(
     crate::support::history_says(&node, 103, "manage");
 
     let live = run(&node, &command).succeeded().stdout;
-    assert!(
-        live.contains("VM 102") && !live.contains("VM 103"),
-        "{live}"
-    );
+    assert!(live.contains("VM 102") && !live.contains("VM 103"), "{live}");
     assert!(!live.contains("started"), "{live}");
     assert!(daemon.stop().success());
     assert_eq!(run(&node, &command).succeeded().stdout, live);

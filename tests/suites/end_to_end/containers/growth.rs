@@ -25,9 +25,7 @@ fn limits(node: &Node) -> (f64, f64) {
 
 #[track_caller]
 fn await_limits(node: &Node, size: f64, hard: f64) {
-    eventually(&format!("the limits are {size} and {hard}"), || {
-        limits(node) == (size, hard)
-    });
+    eventually(&format!("the limits are {size} and {hard}"), || limits(node) == (size, hard));
 }
 
 /// Lets a program take this much at once, and waits until it has it.
@@ -44,8 +42,7 @@ fn leap(node: &Node, mib: f64) {
 #[track_caller]
 fn await_file(node: &Node) {
     eventually("the file has the size", || {
-        node.ct_conf(200)
-            .contains(&format!("memory: {}\n", limits(node).0))
+        node.ct_conf(200).contains(&format!("memory: {}\n", limits(node).0))
     });
 }
 
@@ -173,16 +170,10 @@ fn a_grown_container_returns_to_its_size_although_it_writes_a_log() {
     let node = Node::with_containers([Ct::new(200).set("memory", 2048).uses(0.2, 20.0)]);
     node.write_config(&memory("{min: 2304MiB, max: 4GiB}"));
     let daemon = node.daemon();
-    eventually("it has grown", || {
-        node.ct_conf(200).contains("memory: 2304\n")
-    });
+    eventually("it has grown", || node.ct_conf(200).contains("memory: 2304\n"));
     node.load_ct(200, |load| {
-        load.read_once_mib = Curve::Ramp(Ramp {
-            from: 2231.0,
-            to: 5831.0,
-            over_s: 3600.0,
-            after_s: 0.0,
-        });
+        load.read_once_mib =
+            Curve::Ramp(Ramp { from: 2231.0, to: 5831.0, over_s: 3600.0, after_s: 0.0 });
     });
     eventually("its cache is full", || node.ct(200).cache_mib > 2255.0);
     decides(&daemon, 3);

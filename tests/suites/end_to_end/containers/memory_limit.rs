@@ -10,9 +10,7 @@ fn memory_grows_before_the_container_is_out_of_it_and_only_beyond_its_size_on_re
     let node = Node::with_containers([Ct::new(200).uses(0.2, 1000.0)]);
     node.write_config(&memory("{max: 8GiB}"));
     let daemon = node.daemon();
-    eventually("the agent watches", || {
-        !code(&daemon, 200, "memory").is_empty()
-    });
+    eventually("the agent watches", || !code(&daemon, 200, "memory").is_empty());
     node.load_ct(200, |load| {
         load.memory_mib = Curve::Ramp(support::scenario::Ramp {
             from: 1000.0,
@@ -21,9 +19,7 @@ fn memory_grows_before_the_container_is_out_of_it_and_only_beyond_its_size_on_re
             after_s: 0.0,
         });
     });
-    eventually("the processes have all that they want", || {
-        node.ct(200).kept_mib > 2600.0
-    });
+    eventually("the processes have all that they want", || node.ct(200).kept_mib > 2600.0);
     assert_eq!(node.ct(200).oom_kills, 0, "{}", daemon.log());
     eventually("the configuration says what the kernel has", || {
         let limit = node.ct(200).memory_mib;
@@ -63,15 +59,9 @@ fn a_cache_that_is_in_use_is_not_taken_and_the_container_rests() {
     eventually("the shrink was undone", || {
         guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
     });
-    eventually("nothing more is tried", || {
-        code(&daemon, 200, "memory") == "memory_in_use"
-    });
+    eventually("nothing more is tried", || code(&daemon, 200, "memory") == "memory_in_use");
     let ct = node.ct(200);
-    assert_eq!(
-        (ct.memory_mib, ct.soft_mib),
-        (2048.0, Some(2032.0)),
-        "all of it is back"
-    );
+    assert_eq!((ct.memory_mib, ct.soft_mib), (2048.0, Some(2032.0)), "all of it is back");
     assert_eq!(ct.oom_kills, 0);
     daemon.stop();
 }
@@ -85,9 +75,7 @@ fn a_full_tmpfs_is_need() {
     let node = Node::with_containers([ct]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("it is part of the need", || {
-        guest_state(&daemon, 200)["memory"]["need"] == 1304.0
-    });
+    eventually("it is part of the need", || guest_state(&daemon, 200)["memory"]["need"] == 1304.0);
     daemon.stop();
 }
 
@@ -98,9 +86,7 @@ fn an_older_pve_without_a_soft_limit_gets_none() {
     node.write_config(&memory("{min: 512MiB}"));
     let daemon = node.daemon();
     eventually("a step was taken", || node.ct(200).hard_mib < 4000.0);
-    eventually("there is no soft limit again", || {
-        node.ct(200).soft_mib.is_none()
-    });
+    eventually("there is no soft limit again", || node.ct(200).soft_mib.is_none());
     daemon.stop();
 }
 
@@ -122,9 +108,7 @@ fn limits(node: &Node) -> (f64, f64) {
 /// Lets a program take nearly the configured size at once.
 fn rise(node: &Node) {
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(2000.0));
-    eventually("the program is above the reduced size", || {
-        node.ct(200).kept_mib > 1856.0
-    });
+    eventually("the program is above the reduced size", || node.ct(200).kept_mib > 1856.0);
 }
 
 #[test]
@@ -165,11 +149,7 @@ fn a_slow_pct_is_stopped_if_the_container_outgrows_its_size() {
     assert_eq!(limits(&node), (2048.0, 2048.0));
     assert_eq!(node.ct(200).oom_kills, 0);
     let sets_memory = |words: &&Vec<String>| words.iter().any(|word| word == "--memory");
-    assert_eq!(
-        node.commands().iter().filter(sets_memory).count(),
-        1,
-        "no undo was needed"
-    );
+    assert_eq!(node.commands().iter().filter(sets_memory).count(), 1, "no undo was needed");
     eventually("the shrink counts as reverted", || {
         let history = node.agent(["history", "200", "--output-format", "json"]);
         history.stdout.contains("\"undone\"")
@@ -195,9 +175,7 @@ fn a_release_without_the_agent_leaves_no_limit_behind() {
     eventually("the guest is released", || {
         node.agent(["release", "200", "--offline"]).code == Some(0)
     });
-    eventually("the guest has its soft limit", || {
-        node.ct(200).soft_mib == Some(4064.0)
-    });
+    eventually("the guest has its soft limit", || node.ct(200).soft_mib == Some(4064.0));
 }
 
 #[test]
@@ -233,9 +211,7 @@ fn the_memory_of_containers_that_are_not_managed_counts_as_used() {
             after_s: 0.0,
         });
     });
-    eventually("the node is the reason", || {
-        code(&daemon, 200, "memory") == "host_full"
-    });
+    eventually("the node is the reason", || code(&daemon, 200, "memory") == "host_full");
     assert_eq!(node.ct(201).oom_kills, 0);
     daemon.stop();
 }

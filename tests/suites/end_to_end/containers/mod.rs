@@ -32,10 +32,7 @@ pub(crate) fn memory(limits: &str) -> String {
 
 #[test]
 fn a_container_is_listed_with_its_kind_beside_vms_and_left_as_it_is_when_all_fits() {
-    let node = Node::shaped(
-        |scenario| Ct::new(200).uses(0.2, 300.0).on(scenario),
-        [Vm::new(101)],
-    );
+    let node = Node::shaped(|scenario| Ct::new(200).uses(0.2, 300.0).on(scenario), [Vm::new(101)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("both are judged", || {
@@ -54,10 +51,7 @@ fn a_container_is_listed_with_its_kind_beside_vms_and_left_as_it_is_when_all_fit
 
 #[test]
 fn a_cpu_limit_grows_when_it_throttles_and_never_beyond_the_cores() {
-    let ct = Ct::new(200)
-        .set("cores", 4)
-        .set("cpulimit", 1)
-        .uses(3.0, 300.0);
+    let ct = Ct::new(200).set("cores", 4).set("cpulimit", 1).uses(3.0, 300.0);
     let node = Node::with_containers([ct]);
     node.write_config(QUICK);
     let daemon = node.daemon();
@@ -85,9 +79,7 @@ fn a_guest_that_its_cpu_limit_throttles_gets_enough_in_one_change() {
     ));
     let daemon = node.daemon();
     let recommended = || guest_state(&daemon, 201)["cpu"]["recommended"].as_f64();
-    eventually("enough is recommended for CT 201", || {
-        recommended() >= Some(2.5)
-    });
+    eventually("enough is recommended for CT 201", || recommended() >= Some(2.5));
     eventually("the others have more", || {
         node.vm(101).cpu_limit > Some(1.0) && node.ct(200).cpu_limit > Some(1.0)
     });
@@ -109,15 +101,10 @@ fn a_guest_that_its_cpu_limit_throttles_gets_enough_in_one_change() {
 #[test]
 fn no_cpu_limit_is_introduced_unless_it_is_asked_for() {
     let node = Node::with_containers([Ct::new(200).set("cores", 4).uses(0.3, 300.0)]);
-    node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    cpu: {{method: cpulimit}}\n"
-    ));
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    cpu: {{method: cpulimit}}\n"));
     let daemon = node.daemon();
     eventually("a CPU limit was set", || node.ct(200).cpu_limit.is_some());
-    assert!(
-        node.ct(200).cpu_limit.unwrap() >= 1.0,
-        "the built-in minimum"
-    );
+    assert!(node.ct(200).cpu_limit.unwrap() >= 1.0, "the built-in minimum");
     daemon.stop();
 }
 
@@ -126,25 +113,15 @@ fn a_raw_line_for_the_same_limit_is_refused_and_doctor_names_it() {
     let ct = Ct::new(200).uses(0.2, 300.0);
     let node = Node::with_containers([
         ct.raw("lxc.cgroup2.memory.max: 4G"),
-        Ct::new(201)
-            .raw("lxc.cgroup.cpuset.cpus: 0-1")
-            .uses(0.2, 300.0),
+        Ct::new(201).raw("lxc.cgroup.cpuset.cpus: 0-1").uses(0.2, 300.0),
     ]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("its memory has no method", || {
-        code(&daemon, 200, "memory") == "no_lever"
-    });
+    eventually("its memory has no method", || code(&daemon, 200, "memory") == "no_lever");
     let doctor = node.agent(["doctor", "200"]);
-    assert!(
-        doctor.stdout.contains("lxc.cgroup2.memory.max"),
-        "{doctor:?}"
-    );
+    assert!(doctor.stdout.contains("lxc.cgroup2.memory.max"), "{doctor:?}");
     let doctor = node.agent(["doctor", "201"]);
-    assert!(
-        doctor.stdout.contains("lxc.cgroup.cpuset.cpus"),
-        "{doctor:?}"
-    );
+    assert!(doctor.stdout.contains("lxc.cgroup.cpuset.cpus"), "{doctor:?}");
     daemon.stop();
 }
 
@@ -165,10 +142,7 @@ fn a_small_container_with_the_default_swap_shrinks_on_a_node_without_swap() {
 
 #[test]
 fn a_size_set_by_hand_stays_and_a_release_puts_the_rest_back() {
-    let ct = Ct::new(200)
-        .set("cores", 4)
-        .set("cpulimit", 1)
-        .uses(3.0, 300.0);
+    let ct = Ct::new(200).set("cores", 4).set("cpulimit", 1).uses(3.0, 300.0);
     let node = Node::with_containers([ct]);
     node.write_config(QUICK);
     let daemon = node.daemon();
@@ -178,29 +152,19 @@ fn a_size_set_by_hand_stays_and_a_release_puts_the_rest_back() {
     node.pct(["set", "200", "--memory", "3000"]).succeeded();
     node.agent(["release", "200"]).succeeded();
     let conf = node.ct_conf(200);
-    assert!(
-        conf.contains("cpulimit: 1\n") && !conf.contains("autoscale"),
-        "{conf}"
-    );
+    assert!(conf.contains("cpulimit: 1\n") && !conf.contains("autoscale"), "{conf}");
     assert!(conf.contains("memory: 3000\n"), "{conf}");
-    eventually("the kernel has the limit of before", || {
-        node.ct(200).cpu_limit == Some(1.0)
-    });
+    eventually("the kernel has the limit of before", || node.ct(200).cpu_limit == Some(1.0));
     daemon.stop();
 }
 
 #[test]
 fn a_lock_and_a_lost_quorum_keep_the_agent_off() {
-    let ct = Ct::new(200)
-        .set("cores", 4)
-        .set("cpulimit", 1)
-        .set("lock", "backup");
+    let ct = Ct::new(200).set("cores", 4).set("cpulimit", 1).set("lock", "backup");
     let node = Node::with_containers([ct.uses(3.0, 300.0)]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the lock is the reason", || {
-        code(&daemon, 200, "cpu") == "locked"
-    });
+    eventually("the lock is the reason", || code(&daemon, 200, "cpu") == "locked");
     assert_eq!(node.ct(200).cpu_limit, Some(1.0));
     daemon.stop();
 }
@@ -208,11 +172,7 @@ fn a_lock_and_a_lost_quorum_keep_the_agent_off() {
 #[test]
 fn release_restores_every_option_that_the_agent_changed_and_nothing_else() {
     let node = Node::with_containers([
-        Ct::new(200)
-            .set("cores", 4)
-            .set("cpulimit", 1)
-            .set("swap", 256)
-            .uses(3.0, 1800.0),
+        Ct::new(200).set("cores", 4).set("cpulimit", 1).set("swap", 256).uses(3.0, 1800.0),
         Ct::new(201).set("cores", 1).uses(3.0, 300.0),
         // Without a limit before, and with one after.
         Ct::new(202).set("cores", 4).uses(0.3, 300.0),
@@ -257,13 +217,9 @@ fn a_limit_that_was_raised_by_hand_is_not_lowered_for_an_hour() {
          policy: threshold\n    threshold: {stabilization: {down: 0s}}\n    memory: {min: 512MiB}\n",
     );
     let daemon = node.daemon();
-    eventually("the memory limit is lowered", || {
-        !node.ct_conf(200).contains("memory: 2048\n")
-    });
+    eventually("the memory limit is lowered", || !node.ct_conf(200).contains("memory: 2048\n"));
     node.pct(["set", "200", "--memory", "3000"]).succeeded();
-    eventually("the hand is the reason", || {
-        code(&daemon, 200, "memory") == "held_by_hand"
-    });
+    eventually("the hand is the reason", || code(&daemon, 200, "memory") == "held_by_hand");
     decides(&daemon, 5);
     assert_eq!(node.ct(200).memory_mib, 3000.0);
     daemon.stop();

@@ -46,21 +46,14 @@ fn node_with_grown_container() -> (Node, Daemon) {
     let node = Node::shaped(shape, []);
     node.write_config(&format!("{QUICK}    memory: {{max: 2GiB}}\n"));
     let daemon = node.daemon();
-    eventually("the container grows", || {
-        !node.ct_conf(200).contains("memory: 1024\n")
-    });
+    eventually("the container grows", || !node.ct_conf(200).contains("memory: 1024\n"));
     (node, daemon)
 }
 
 #[test]
 fn all_processes_of_a_grown_container_are_raised_only_while_the_node_can_run_out() {
     let (node, daemon) = node_with_grown_container();
-    let fill_node = |memory_mib| {
-        node.control(&Command::Base {
-            cpu: 0.1,
-            memory_mib,
-        })
-    };
+    let fill_node = |memory_mib| node.control(&Command::Base { cpu: 0.1, memory_mib });
     let database = Process::start(&node, 4_000_001);
     decides(&daemon, 3);
     assert_eq!(database.score(), "0");
@@ -74,9 +67,7 @@ fn all_processes_of_a_grown_container_are_raised_only_while_the_node_can_run_out
     assert_eq!([database.score(), job.score()], ["823"; 2]);
 
     fill_node(2048);
-    eventually("both are put back", || {
-        [database.score(), job.score()] == ["0"; 2]
-    });
+    eventually("both are put back", || [database.score(), job.score()] == ["0"; 2]);
 }
 
 #[test]

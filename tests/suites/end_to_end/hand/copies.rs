@@ -19,11 +19,7 @@ fn another_uuid_and_a_rollback_leave_the_baseline() {
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
     let then = node.vm(101).vcpus;
-    node.set_conf(
-        101,
-        "smbios1",
-        Some("uuid=99999999-c77d-46cc-87b2-f41dd36b8101"),
-    );
+    node.set_conf(101, "smbios1", Some("uuid=99999999-c77d-46cc-87b2-f41dd36b8101"));
     decides(&daemon, 3);
     node.set_load(101, |load| load.cpu = Curve::Constant(7.5));
     eventually("it is served as before", || node.vm(101).vcpus >= 8);
@@ -37,9 +33,7 @@ fn another_uuid_and_a_rollback_leave_the_baseline() {
     assert_eq!(changes_by_hand(&daemon, 101), Vec::<String>::new());
     let run = node.agent(["release", "101"]);
     assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
-    eventually("its own vCPUs are back", || {
-        node.conf(101).contains("vcpus: 1\n")
-    });
+    eventually("its own vCPUs are back", || node.conf(101).contains("vcpus: 1\n"));
 }
 
 /// A VM that an agent had scaled, and its copies by Proxmox VE (tests/data/recordings/copies).
@@ -61,13 +55,7 @@ const OWN: [&str; 2] = ["balloon: 1024", "vcpus: 2"];
 
 #[test]
 fn copies_of_a_vm_keep_a_record_of_the_configured_options() {
-    let vm = marked(101)
-        .cores(8)
-        .vcpus(2)
-        .memory(8192)
-        .balloon(1024)
-        .cpu(6.5)
-        .uses_memory(3500.0);
+    let vm = marked(101).cores(8).vcpus(2).memory(8192).balloon(1024).cpu(6.5).uses_memory(3500.0);
     // The source of the recorded copies, at their sizes.
     let node = Node::with([vm.set("meta", "creation-qemu=10.2.2,ctime=1795499580")]);
     node.write_config(
@@ -89,9 +77,8 @@ vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
         line.unwrap_or_else(|| panic!("{config}"))
     };
     // The recorded copies have the line without a version, and an agent that set `shares`.
-    let versioned = line(recorded!("source"))
-        .replace("%3A ", "%3A version=1 ")
-        .replace(" shares=", "");
+    let versioned =
+        line(recorded!("source")).replace("%3A ", "%3A version=1 ").replace(" shares=", "");
     assert_eq!(line(&node.conf(101)), versioned);
 
     // The source confirms them only if an agent has written their balloon to its file too, as earlier releases did.
@@ -115,32 +102,21 @@ vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
             node.write(&format!("etc/pve/nodes/pve1/qemu-server/{id}.conf"), text);
         };
         place(id, copy);
-        place(
-            id + 100,
-            &copy.replace("tags: autoscale;prod", "tags: prod"),
-        );
+        place(id + 100, &copy.replace("tags: autoscale;prod", "tags: prod"));
     }
     // Its new owner gives a clone another size: that is the clone's own.
     let resized = recorded!("clone").replace("vcpus: 6", "vcpus: 4");
     node.write("etc/pve/nodes/pve1/qemu-server/400.conf", &resized);
-    eventually("the node lists them", || {
-        node.read("etc/pve/.vmlist").contains("\"400\"")
-    });
+    eventually("the node lists them", || node.read("etc/pve/.vmlist").contains("\"400\""));
     let doctor = node.agent(["doctor"]).stdout;
-    for part in [
-        "Guests 300-303\n",
-        "`qm set VMID --balloon 1024 --vcpus 2 --delete shares`",
-    ] {
+    for part in ["Guests 300-303\n", "`qm set VMID --balloon 1024 --vcpus 2 --delete shares`"] {
         assert!(doctor.contains(part), "{part}: {doctor}");
     }
     // The exact line restores a copy, and then there is nothing to report.
     let line = "set 300 --balloon 1024 --vcpus 2 --delete shares";
     node.qm(line.split(' ')).succeeded();
     let doctor = node.agent(["doctor"]).stdout;
-    assert!(
-        doctor.contains("Guests 301-303\n") && !doctor.contains("300"),
-        "{doctor}"
-    );
+    assert!(doctor.contains("Guests 301-303\n") && !doctor.contains("300"), "{doctor}");
     for vm in (200..204).chain([301, 400, 101]) {
         let run = node.agent(["release".to_owned(), vm.to_string()]);
         assert!(matches!(run.code, Some(0 | 3)), "{run:?}");

@@ -29,9 +29,7 @@ profiles:
 fn changes_by_hand(daemon: &Daemon, vm: u32) -> Vec<String> {
     let log = daemon.log();
     let about = format!("VM {vm} ");
-    let lines = log
-        .lines()
-        .filter(|line| line.contains("by hand") && line.contains(&about));
+    let lines = log.lines().filter(|line| line.contains("by hand") && line.contains(&about));
     lines.map(str::to_owned).collect()
 }
 
@@ -101,9 +99,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
     applied(&daemon, 102, "memory");
-    eventually("pvestatd skips the VM", || {
-        !node.conf(102).contains("balloon: ")
-    });
+    eventually("pvestatd skips the VM", || !node.conf(102).contains("balloon: "));
     // Several steps for PVE: it plugs one vCPU after the other, and writes each down.
     node.qm(["set", "101", "--vcpus", "8"]).succeeded();
     // The weight counts again once the minimum is back.
@@ -145,16 +141,8 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     }
     let has = |vm, line: &str| node.conf(vm).lines().any(|has| has == line);
     assert!(has(101, "vcpus: 8"), "{}", node.conf(101));
-    assert!(
-        has(102, "shares: 500") && has(102, "balloon: 1024"),
-        "{}",
-        node.conf(102)
-    );
-    assert!(
-        has(103, "balloon: 3000") && !node.conf(103).contains("shares"),
-        "{}",
-        node.conf(103)
-    );
+    assert!(has(102, "shares: 500") && has(102, "balloon: 1024"), "{}", node.conf(102));
+    assert!(has(103, "balloon: 3000") && !node.conf(103).contains("shares"), "{}", node.conf(103));
     assert!(has(104, "memory: 6144"), "{}", node.conf(104));
 }
 
@@ -176,10 +164,7 @@ fn a_change_by_apply_and_a_balloon_that_still_moves_are_not_manual_changes() {
         node.agent(["apply", "101"]).code == Some(0) && node.vm(101).vcpus >= 7
     });
     decides(&daemon, 20);
-    assert_eq!(
-        (changes_by_hand(&daemon, 101), changes_by_hand(&daemon, 102)),
-        (vec![], vec![])
-    );
+    assert_eq!((changes_by_hand(&daemon, 101), changes_by_hand(&daemon, 102)), (vec![], vec![]));
     assert_eq!(baseline(&node, 101)["vcpus"], 1);
     assert_eq!(baseline(&node, 102)["balloon"], 2048);
 }
@@ -197,31 +182,15 @@ fn all_vms_of_a_node_are_released_by_one_command() {
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
     let run = node.agent(["release", "--all"]).succeeded();
-    assert!(
-        run.stdout.contains("VM 101 is no longer managed"),
-        "{run:?}"
-    );
-    assert!(
-        run.stdout.contains("VM 102 is no longer managed"),
-        "{run:?}"
-    );
+    assert!(run.stdout.contains("VM 101 is no longer managed"), "{run:?}");
+    assert!(run.stdout.contains("VM 102 is no longer managed"), "{run:?}");
     assert!(!run.stdout.contains("VM 103"), "{run:?}");
     assert_eq!(node.vm(101).vcpus, 1);
-    assert!(
-        node.conf(102).contains("tags: Prod;Ubuntu-24.04\n"),
-        "{}",
-        node.conf(102)
-    );
+    assert!(node.conf(102).contains("tags: Prod;Ubuntu-24.04\n"), "{}", node.conf(102));
     assert!(node.conf(103).contains("tags: web\n"));
     let again = node.agent(["release", "--all"]).succeeded();
-    assert!(
-        again.stdout.contains("no VM of this node is managed"),
-        "{again:?}"
-    );
-    let as_data = || {
-        node.agent(["release", "--all", "--output-format", "json"])
-            .json()
-    };
+    assert!(again.stdout.contains("no VM of this node is managed"), "{again:?}");
+    let as_data = || node.agent(["release", "--all", "--output-format", "json"]).json();
     assert_eq!(as_data(), serde_json::json!([]));
     for vm in ["101", "102"] {
         node.agent(["manage", vm]).succeeded();
@@ -231,37 +200,24 @@ fn all_vms_of_a_node_are_released_by_one_command() {
     // An order from another node of the cluster.
     node.set_conf(103, "tags", Some("web;autoscale"));
     node.write("etc/pve/vm-autoscale/releases/103.json", order);
-    eventually("the tag is removed", || {
-        node.conf(103).contains("tags: web\n")
-    });
-    eventually("and removed", || {
-        !node.path("etc/pve/vm-autoscale/releases/103.json").exists()
-    });
+    eventually("the tag is removed", || node.conf(103).contains("tags: web\n"));
+    eventually("and removed", || !node.path("etc/pve/vm-autoscale/releases/103.json").exists());
     daemon.says("release by root@pam");
 }
 
 #[test]
 fn an_edit_while_a_balloon_still_moves_is_no_failure_of_the_balloon() {
-    let slow = Vm::new(101)
-        .memory(8192)
-        .balloon(2048)
-        .set("shares", 0)
-        .uses_memory(1000.0);
+    let slow = Vm::new(101).memory(8192).balloon(2048).set("shares", 0).uses_memory(1000.0);
     let slow = slow.guest(|guest| guest.balloon_mib_per_s = 200.0);
     let node = Node::with([slow]);
     node.write_config(&format!("{GIVES}    memory: {{min: 3328MiB}}\n"));
     let daemon = node.daemon();
-    eventually("the agent gives memory", || {
-        !node.conf(101).contains("balloon: 2048")
-    });
+    eventually("the agent gives memory", || !node.conf(101).contains("balloon: 2048"));
     node.qm(["set", "101", "--balloon", "2048"]).succeeded();
     // The guest is below its minimum, so the agent tries again.
     applied(&daemon, 101, "memory");
     let history = node.agent(["history", "101"]).succeeded().stdout;
-    assert!(
-        !history.contains("refused") && !history.contains("partial"),
-        "{history}"
-    );
+    assert!(!history.contains("refused") && !history.contains("partial"), "{history}");
 }
 
 #[test]

@@ -44,9 +44,7 @@ fn notes_reach_no_command_and_no_log_and_come_back_byte_for_byte() {
     daemon.signal(nix::sys::signal::Signal::SIGHUP);
     // After a second change, the line names only the present value.
     let line = "#<!-- vm-autoscale, own settings%3A version=1 vcpus=2; set%3A vcpus=4 -->";
-    eventually("the line is up to date", || {
-        notes(&node, VM) == format!("{secret}\n#\n{line}\n")
-    });
+    eventually("the line is up to date", || notes(&node, VM) == format!("{secret}\n#\n{line}\n"));
     assert!(notes(&node, CT).contains("version=1 cpulimit=1; set%3A cpulimit="));
 
     node.agent(["release", "--all"]).succeeded();
@@ -56,10 +54,7 @@ fn notes_reach_no_command_and_no_log_and_come_back_byte_for_byte() {
     let commands = format!("{:?}", node.commands());
     assert!(commands.contains("--vcpus") && commands.contains("--cpulimit"));
     for seen in [commands, daemon.log()] {
-        assert!(
-            !seen.contains("hunter2") && !seen.contains("description"),
-            "{seen}"
-        );
+        assert!(!seen.contains("hunter2") && !seen.contains("description"), "{seen}");
     }
 }
 
@@ -104,9 +99,7 @@ fn json_notes_stay_as_they_are_and_a_busy_vm_gets_its_file_back() {
     node.write_config(GIVES);
     let daemon = node.daemon();
     applied(&daemon, 101, "memory");
-    eventually("the file has followed", || {
-        !node.conf(101).contains("\nballoon: 2048\n")
-    });
+    eventually("the file has followed", || !node.conf(101).contains("\nballoon: 2048\n"));
     assert_eq!(notes(&node, VM), json);
     assert_eq!(baseline(&node, 101)["balloon"], 2048);
     // The guest needs more than its owner gave it.
@@ -154,9 +147,7 @@ fn a_line_of_a_later_version_stays_and_is_named() {
         words.contains("the format version 2")
     };
     // A decision names the line only if it prevents a change. On a busy machine, a low reading can interrupt the wish for one.
-    eventually("explain names the line", || {
-        names_the_line(&node.agent(["explain", "102"]))
-    });
+    eventually("explain names the line", || names_the_line(&node.agent(["explain", "102"])));
     // Without shared data, the line is the only record of the configured sizes.
     assert_eq!(node.vm(102).vcpus, 2);
     for command in [&["doctor"][..], &["release", "102"]] {
@@ -187,13 +178,6 @@ fn a_forged_line_gives_a_vm_no_more_than_it_has() {
         state["vms"][0]["cpu"]["max"] == 4.0
     });
     let run = node.agent(["release", "101"]);
-    assert!(
-        run.stdout
-            .contains("the notes of the guest record a larger"),
-        "{run:?}"
-    );
-    assert_eq!(
-        (node.vm(101).vcpus, node.vm(101).balloon_target_mib),
-        (2, 4096)
-    );
+    assert!(run.stdout.contains("the notes of the guest record a larger"), "{run:?}");
+    assert_eq!((node.vm(101).vcpus, node.vm(101).balloon_target_mib), (2, 4096));
 }

@@ -16,8 +16,7 @@ fn an_updater_that_puts_the_agents_memory_back_leaves_the_configured_size() {
     assert!(noted < 4096.0);
     node.pct(["set", "200", "--memory", "6144"]).succeeded();
     daemon.says("restores 6 GiB from now on");
-    node.pct(["set", "200", "--memory", &noted.to_string()])
-        .succeeded();
+    node.pct(["set", "200", "--memory", &noted.to_string()]).succeeded();
     daemon.says("so the configured size of that time still applies");
     assert_eq!(baseline(&node, 200)["memory"], 4096);
     node.load_ct(200, |load| load.memory_mib = (noted - 200.0).into());
@@ -33,10 +32,7 @@ fn a_release_names_each_tag_that_it_removes() {
     let node = Node::with([vm(101), vm(102)]);
     node.write_config("select: {tags: [talos]}\nprofiles: {node: {priority: 5}}\n");
     let run = node.agent(["release", "101", "--offline"]).succeeded();
-    assert!(
-        run.stdout.contains("  removed tags: talos, talos-node\n"),
-        "{run:?}"
-    );
+    assert!(run.stdout.contains("  removed tags: talos, talos-node\n"), "{run:?}");
     assert!(node.conf(101).contains("tags: talos-worker\n"));
     let daemon = node.daemon();
     decides(&daemon, 1);
@@ -51,9 +47,7 @@ fn a_release_restores_a_cpulimit_that_is_written_as_zero() {
     let ct = Ct::new(200).set("cores", 4).set("cpulimit", 0);
     let node = Node::with_containers([ct.uses(0.1, 300.0)]);
     let before = crate::kills::lines(&node.ct_conf(200));
-    node.write_config(&format!(
-        "{RESTLESS}    cpu: {{method: cpulimit, max: 2}}\n"
-    ));
+    node.write_config(&format!("{RESTLESS}    cpu: {{method: cpulimit, max: 2}}\n"));
     let daemon = node.daemon();
     applied(&daemon, 200, "cpu");
     assert!(!node.ct_conf(200).contains("cpulimit: 0\n"));

@@ -20,14 +20,8 @@ const EFFECTS: [&str; 9] = [
 const STOPPED: &str = "stopped";
 
 /// Where in the command, as the simulated node names the places.
-const PLACES: &[&str] = &[
-    "start",
-    "locked",
-    "pending_written",
-    "unrecorded",
-    "half_plugged",
-    "end",
-];
+const PLACES: &[&str] =
+    &["start", "locked", "pending_written", "unrecorded", "half_plugged", "end"];
 /// The places in a `qm set` that makes its change in one step.
 const ONE_STEP_PLACES: &[&str] = &["start", "locked", "pending_written", "unrecorded", "end"];
 /// The places in a `pct set`.
@@ -77,9 +71,7 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
         });
         rise(&node);
         if unread.is_some() {
-            eventually("pvesh is asked", || {
-                node.commands().iter().any(|argv| argv[0] == "pvesh")
-            });
+            eventually("pvesh is asked", || node.commands().iter().any(|argv| argv[0] == "pvesh"));
         }
         let mut outcome = outcome(&node, &daemon, expected.get(at));
         if *effect == "do: hang" {
@@ -125,14 +117,8 @@ fn each_command_gone_wrong_in_each_way_at_each_place() {
         places.iter().map(row)
     });
     let (expected, none) = (expected(TITLE), Vec::new());
-    let rows = missing(
-        rows.filter(|row| row.contains(&only)),
-        &expected,
-        EFFECTS.len(),
-    );
-    let found = in_parallel(&rows, |row| {
-        work_through(row, expected.get(row).unwrap_or(&none))
-    });
+    let rows = missing(rows.filter(|row| row.contains(&only)), &expected, EFFECTS.len());
+    let found = in_parallel(&rows, |row| work_through(row, expected.get(row).unwrap_or(&none)));
     if updates() {
         return update(TITLE, &rows, expected, found);
     }

@@ -152,18 +152,14 @@ pub(super) struct Damaged<'a> {
 
 impl<'a> Damaged<'a> {
     pub(super) fn new(node: &'a Node, file: &str, damage: Damage) -> Self {
-        node.control(&Command::LeaveAlone {
-            files: vec![file.into()],
-        });
+        node.control(&Command::LeaveAlone { files: vec![file.into()] });
         let state = node.path("var/lib/pve-sim/tmp");
         let (path, made, aside) = (node.path(file), state.join("made"), state.join("aside"));
         let existed = path.symlink_metadata().is_ok();
         let whole = fs::read(&path).unwrap_or_default();
         // An earlier exchange may have failed, since the agent had just written the file again.
         for left in [&made, &aside] {
-            fs::remove_file(left)
-                .or_else(|_| fs::remove_dir_all(left))
-                .ok();
+            fs::remove_file(left).or_else(|_| fs::remove_dir_all(left)).ok();
         }
         if damage != Damage::Frozen {
             make(damage, &whole, &made);
@@ -178,13 +174,7 @@ impl<'a> Damaged<'a> {
             }
             end_reads(old);
         }
-        Self {
-            node,
-            path,
-            aside,
-            existed,
-            damage,
-        }
+        Self { node, path, aside, existed, damage }
     }
 
     pub(super) fn repair(self) {
@@ -199,14 +189,11 @@ impl<'a> Damaged<'a> {
         // A frozen file still exists, also a directory or a socket.
         if self.damage != Damage::Frozen && is_other {
             let damaged = kept_open(&self.path);
-            fs::remove_file(&self.path)
-                .or_else(|_| fs::remove_dir_all(&self.path))
-                .ok();
+            fs::remove_file(&self.path).or_else(|_| fs::remove_dir_all(&self.path)).ok();
             fs::rename(&self.aside, &self.path).ok();
             end_reads(damaged);
         }
-        self.node
-            .control(&Command::LeaveAlone { files: Vec::new() });
+        self.node.control(&Command::LeaveAlone { files: Vec::new() });
     }
 }
 
@@ -264,13 +251,10 @@ fn make(damage: Damage, whole: &[u8], path: &Path) {
 /// `file` with the numbers that VM 101 has now.
 fn present(node: &Node, file: &str) -> String {
     let pid = node.running_vm(VM).unwrap_or_default().pid.to_string();
-    let tasks = fs::read_dir(node.path(&format!("proc/{pid}/task")))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let mut tasks: Vec<String> = tasks
-        .map(|task| task.file_name().to_string_lossy().into_owned())
-        .collect();
+    let tasks =
+        fs::read_dir(node.path(&format!("proc/{pid}/task"))).into_iter().flatten().flatten();
+    let mut tasks: Vec<String> =
+        tasks.map(|task| task.file_name().to_string_lossy().into_owned()).collect();
     tasks.sort();
     let vcpu = tasks.get(1).cloned().unwrap_or_default();
     file.replace("PID", &pid).replace("TID", &vcpu)
@@ -316,11 +300,7 @@ fn work_through(file: &str, expected: &[String], damages: &[Damage], restart: bo
         }
         let name = format!(
             "{file} {damage:?}, {}",
-            if restart {
-                "at the start"
-            } else {
-                "while it runs"
-            }
+            if restart { "at the start" } else { "while it runs" }
         );
         end_need(&node, &daemon);
         calm(&node);
@@ -362,11 +342,7 @@ fn whole_table(title: &str, restart: bool) {
     let rows = FILES.iter().filter(|file| file.contains(&only));
     let expected = expected(title);
     let none = Vec::new();
-    let rows: Vec<String> = missing(
-        rows.map(|file| (*file).to_owned()),
-        &expected,
-        DAMAGES.len(),
-    );
+    let rows: Vec<String> = missing(rows.map(|file| (*file).to_owned()), &expected, DAMAGES.len());
     let found = in_parallel(&rows, |file| {
         let expected = expected.get(file).unwrap_or(&none);
         if !restart || file != OWN_CONFIG {

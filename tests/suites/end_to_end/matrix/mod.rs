@@ -97,14 +97,8 @@ fn testbed(struck: u32) -> Testbed {
 
 /// The same, where the struck guest grows by `option` if that is not its usual method.
 fn testbed_for(struck: u32, option: &str) -> Testbed {
-    let vm = |id| {
-        Vm::new(id)
-            .cores(CORES)
-            .vcpus(1)
-            .memory(MOST_MIB)
-            .balloon(SMALL_MIB)
-            .set("shares", 0)
-    };
+    let vm =
+        |id| Vm::new(id).cores(CORES).vcpus(1).memory(MOST_MIB).balloon(SMALL_MIB).set("shares", 0);
     let container = Ct::new(CONTAINER).set("cores", CORES).set("cpulimit", 1);
     let (first, container, settings) = match (struck, option) {
         (VM, "--cpulimit") => {
@@ -152,15 +146,10 @@ fn outlast_last_answer(daemon: &Daemon) {
 
 /// Waits until the agent has decided `count` more times.
 fn outlast_ticks(daemon: &Daemon, count: u64) {
-    let ticks = || {
-        daemon
-            .state()
-            .and_then(|state| state["agent"]["figures"]["ticks"]["count"].as_u64())
-    };
+    let ticks =
+        || daemon.state().and_then(|state| state["agent"]["figures"]["ticks"]["count"].as_u64());
     let began = ticks();
-    eventually("the agent has decided often", || {
-        ticks() >= began.map(|ticks| ticks + count)
-    });
+    eventually("the agent has decided often", || ticks() >= began.map(|ticks| ticks + count));
 }
 
 /// Makes both guests idle, and waits until the agent knows. A scale-up for the old need would count for the next cell.
@@ -172,9 +161,7 @@ fn end_need(testbed: &Testbed, daemon: &Daemon) {
             need.is_some_and(|need| need < NEEDS_MIB)
                 && vm["memory"]["reason"]["code"] != "in_progress"
         };
-        state["vms"]
-            .as_array()
-            .is_some_and(|vms| vms.iter().all(is_idle))
+        state["vms"].as_array().is_some_and(|vms| vms.iter().all(is_idle))
     });
 }
 
@@ -238,10 +225,7 @@ fn sizes(testbed: &Testbed, id: u32) -> (f64, f64) {
         }
         _ => {
             let vm = testbed.running_vm(id).unwrap_or_default();
-            (
-                vm.cpu_limit.unwrap_or(vm.vcpus.into()),
-                vm.balloon_mib as f64,
-            )
+            (vm.cpu_limit.unwrap_or(vm.vcpus.into()), vm.balloon_mib as f64)
         }
     }
 }
@@ -258,10 +242,7 @@ fn served(testbed: &Testbed) -> Served {
 
 /// The resources that the VMs get during a fault: `expected` if that state is reached, or else the final state.
 fn outcome(testbed: &Testbed, daemon: &Daemon, expected: Option<&String>) -> Served {
-    let all = Served {
-        cpu: Whom::All,
-        memory: Whom::All,
-    };
+    let all = Served { cpu: Whom::All, memory: Whom::All };
     let began = Instant::now();
     loop {
         let now = served(testbed);
@@ -294,11 +275,7 @@ fn reasons(daemon: &Daemon) -> String {
 
 /// Checks the invariants that hold at every moment, during any fault.
 fn check_promises(testbed: &Testbed, daemon: &mut Daemon, cell: &str) {
-    assert!(
-        daemon.is_alive(),
-        "{cell}: the agent ended: {}",
-        daemon.log()
-    );
+    assert!(daemon.is_alive(), "{cell}: the agent ended: {}", daemon.log());
     let log = daemon.log();
     assert!(!log.contains("panicked"), "{cell}: {log}");
     let truth = testbed.truth();
@@ -312,10 +289,7 @@ fn check_promises(testbed: &Testbed, daemon: &mut Daemon, cell: &str) {
             "{cell}: VM {id} has {} MiB",
             vm.balloon_mib
         );
-        assert_eq!(
-            vm.oom_kills, 0,
-            "{cell}: the guest of VM {id} ran out of memory"
-        );
+        assert_eq!(vm.oom_kills, 0, "{cell}: the guest of VM {id} ran out of memory");
     }
 }
 
@@ -335,10 +309,7 @@ fn check_recovery(testbed: &Testbed, cell: &str) {
 /// Works through `rows` on several nodes at a time. `work` returns the outcomes of a row. The campaign may have time for a part
 /// only, which begins at another row for each seed.
 fn in_parallel(rows: &[String], work: impl Fn(&str) -> Vec<String> + Sync) -> Rows {
-    let nodes = std::env::var("NODES")
-        .ok()
-        .and_then(|nodes| nodes.parse().ok())
-        .unwrap_or(NODES);
+    let nodes = std::env::var("NODES").ok().and_then(|nodes| nodes.parse().ok()).unwrap_or(NODES);
     let first = seed() as usize % rows.len().max(1);
     let rows = rows[first..].iter().chain(&rows[..first]);
     let (next, done) = (Mutex::new(rows), Mutex::new(Rows::new()));

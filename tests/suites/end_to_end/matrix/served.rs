@@ -18,11 +18,8 @@ pub(super) enum Whom {
 }
 
 impl Whom {
-    const WORDS: [(Self, &'static str); 3] = [
-        (Self::All, "all"),
-        (Self::Other, "other"),
-        (Self::Nobody, "none"),
-    ];
+    const WORDS: [(Self, &'static str); 3] =
+        [(Self::All, "all"), (Self::Other, "other"), (Self::Nobody, "none")];
 
     pub(super) fn new(struck: bool, other: bool) -> Self {
         match (struck, other) {
@@ -69,14 +66,9 @@ impl std::str::FromStr for Served {
     fn from_str(text: &str) -> Result<Self, String> {
         let read = |word: &str| {
             let known = Whom::WORDS.iter().find(|(_, known)| *known == word);
-            known
-                .map(|(whom, _)| *whom)
-                .ok_or(format!("{text:?} is no outcome"))
+            known.map(|(whom, _)| *whom).ok_or(format!("{text:?} is no outcome"))
         };
         let (cpu, memory) = text.split_once('/').unwrap_or((text, text));
-        Ok(Self {
-            cpu: read(cpu)?,
-            memory: read(memory)?,
-        })
+        Ok(Self { cpu: read(cpu)?, memory: read(memory)? })
     }
 }

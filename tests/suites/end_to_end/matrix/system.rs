@@ -31,31 +31,15 @@ type Strike = for<'a> fn(&'a System, &Daemon) -> Repair<'a>;
 
 /// The faults, in the words of the page.
 const FAULTS: [(&str, Strike); 21] = [
-    ("the disk with `/var/lib` is full", |system, _| {
-        system.disks[0].fill()
-    }),
-    ("the disk with `/run` is full", |system, _| {
-        system.disks[1].fill()
-    }),
-    ("each write to `/var/lib` hangs", |system, _| {
-        system.create(DISK_HANGS)
-    }),
-    ("each write to the log hangs", |system, _| {
-        system.create(LOG_HANGS)
-    }),
+    ("the disk with `/var/lib` is full", |system, _| system.disks[0].fill()),
+    ("the disk with `/run` is full", |system, _| system.disks[1].fill()),
+    ("each write to `/var/lib` hangs", |system, _| system.create(DISK_HANGS)),
+    ("each write to the log hangs", |system, _| system.create(LOG_HANGS)),
     ("the agent can open no more files", take_descriptors),
-    ("no `qm` can be started", |system, _| {
-        damage(system, "usr/sbin/qm", Damage::Directory)
-    }),
-    ("the node has no memory for a new process", |system, _| {
-        system.create(NO_MEMORY)
-    }),
-    ("the clock goes back by an hour", |system, _| {
-        system.set_clock(-3600)
-    }),
-    ("the clock goes forward by a day", |system, _| {
-        system.set_clock(86_400)
-    }),
+    ("no `qm` can be started", |system, _| damage(system, "usr/sbin/qm", Damage::Directory)),
+    ("the node has no memory for a new process", |system, _| system.create(NO_MEMORY)),
+    ("the clock goes back by an hour", |system, _| system.set_clock(-3600)),
+    ("the clock goes forward by a day", |system, _| system.set_clock(86_400)),
     ("the agent is stopped (`SIGSTOP`)", stop),
     ("the agent is stopped for two minutes", |system, daemon| {
         let repair = stop(system, daemon);
@@ -65,41 +49,33 @@ const FAULTS: [(&str, Strike); 21] = [
     ("the monitor of VM 101 hangs", |system, daemon| {
         break_monitor(system, daemon, MonitorState::Hangs)
     }),
-    (
-        "the monitor of VM 101 refuses connections",
-        |system, daemon| break_monitor(system, daemon, MonitorState::Refuses),
-    ),
+    ("the monitor of VM 101 refuses connections", |system, daemon| {
+        break_monitor(system, daemon, MonitorState::Refuses)
+    }),
     ("the monitor of VM 101 sends no JSON", |system, daemon| {
         break_monitor(system, daemon, MonitorState::Garbage)
     }),
-    (
-        "the monitor of VM 101 answers with errors",
-        |system, daemon| break_monitor(system, daemon, MonitorState::Fails),
-    ),
-    (
-        "the monitor of VM 101 cuts its answers off",
-        |system, daemon| break_monitor(system, daemon, MonitorState::CutOff),
-    ),
-    (
-        "the monitor of VM 101 never ends its answer",
-        |system, daemon| break_monitor(system, daemon, MonitorState::Endless),
-    ),
+    ("the monitor of VM 101 answers with errors", |system, daemon| {
+        break_monitor(system, daemon, MonitorState::Fails)
+    }),
+    ("the monitor of VM 101 cuts its answers off", |system, daemon| {
+        break_monitor(system, daemon, MonitorState::CutOff)
+    }),
+    ("the monitor of VM 101 never ends its answer", |system, daemon| {
+        break_monitor(system, daemon, MonitorState::Endless)
+    }),
     ("`/etc/pve` hangs", |system, daemon| {
         let repair = damage(system, "etc/pve/.version", Damage::Pipe);
         outlast_last_answer(daemon);
         repair
     }),
-    ("`/etc/pve` is not mounted", |system, _| {
-        damage(system, "etc/pve/.version", Damage::Missing)
-    }),
+    ("`/etc/pve` is not mounted", |system, _| damage(system, "etc/pve/.version", Damage::Missing)),
     ("`/etc/pve` refuses writes", |system, _| {
         let writable = move |writable| system.testbed.control(&Command::Writable { writable });
         writable(false);
         Box::new(move || writable(true))
     }),
-    ("systemd reads no messages", |system, _| {
-        system.fill_systemd()
-    }),
+    ("systemd reads no messages", |system, _| system.fill_systemd()),
 ];
 
 /// A directory of the agent on a small disk of its own.
@@ -212,9 +188,7 @@ fn take_descriptors<'a>(_: &'a System, daemon: &Daemon) -> Repair<'a> {
     let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
     let limit = move |most: usize| {
         let most = format!("--nofile={most}:");
-        let limited = Process::new("prlimit")
-            .args(["--pid", &pid, &most])
-            .status();
+        let limited = Process::new("prlimit").args(["--pid", &pid, &most]).status();
         assert!(limited.unwrap().success());
     };
     limit(open);

@@ -52,11 +52,7 @@ pub(super) fn check_page(found: &Rows, page: &Rows, columns: &str) {
     );
     for (row, outcomes) in found {
         let known = page.get(row).map_or(&[][..], Vec::as_slice);
-        let reached = if time_is_over() {
-            known.len().min(outcomes.len())
-        } else {
-            known.len()
-        };
+        let reached = if time_is_over() { known.len().min(outcomes.len()) } else { known.len() };
         let known = &known[..reached];
         assert_eq!(
             outcomes, known,
@@ -67,10 +63,7 @@ pub(super) fn check_page(found: &Rows, page: &Rows, columns: &str) {
 
 /// Adds the `found` rows to the table `title`. A row that failed is left out, so the next run begins with it.
 pub(super) fn update(title: &str, rows: &[String], page: Rows, found: Rows) {
-    let failed: Vec<&String> = rows
-        .iter()
-        .filter(|row| !found.contains_key(*row))
-        .collect();
+    let failed: Vec<&String> = rows.iter().filter(|row| !found.contains_key(*row)).collect();
     let failed = format!("{failed:?}");
     write_table(title, &page.into_iter().chain(found).collect());
     assert_eq!(failed, "[]", "these rows failed");
@@ -88,20 +81,11 @@ fn write_table(title: &str, rows: &Rows) {
     let table: String = lines.collect();
     let (before, part) = text.split_once(&format!("\n## {title}")).unwrap();
     let rest = part.lines().skip_while(|line| !line.starts_with("|--"));
-    let after: Vec<&str> = rest
-        .skip(1)
-        .skip_while(|line| line.starts_with('|'))
-        .collect();
-    let head: Vec<&str> = part
-        .lines()
-        .take_while(|line| !line.starts_with("|--"))
-        .collect();
+    let after: Vec<&str> = rest.skip(1).skip_while(|line| line.starts_with('|')).collect();
+    let head: Vec<&str> = part.lines().take_while(|line| !line.starts_with("|--")).collect();
     let rule = part.lines().find(|line| line.starts_with("|--")).unwrap();
-    let made = format!(
-        "{before}\n## {title}{}\n{rule}\n{table}{}\n",
-        head.join("\n"),
-        after.join("\n")
-    );
+    let made =
+        format!("{before}\n## {title}{}\n{rule}\n{table}{}\n", head.join("\n"), after.join("\n"));
     std::fs::write(page(), counted(&made)).unwrap();
 }
 
@@ -109,15 +93,9 @@ fn write_table(title: &str, rows: &Rows) {
 fn counted(text: &str) -> String {
     const COUNT: &str = "The tables have ";
     let words = ["all", "other", "none", "stopped"];
-    let cells = text
-        .lines()
-        .filter(|line| line.starts_with("| "))
-        .flat_map(|line| line.split('|'));
+    let cells = text.lines().filter(|line| line.starts_with("| ")).flat_map(|line| line.split('|'));
     let outcomes = cells.filter(|cell| {
-        cell.trim()
-            .trim_end_matches('+')
-            .split('/')
-            .all(|word| words.contains(&word))
+        cell.trim().trim_end_matches('+').split('/').all(|word| words.contains(&word))
     });
     // Four of them stand in the table that explains the words.
     let count = outcomes.count() - words.len();

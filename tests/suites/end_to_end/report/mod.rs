@@ -26,9 +26,7 @@ fn report(node: &Node, arguments: &[&str]) -> Run {
 fn guests(node: &Node) -> BTreeMap<u64, Value> {
     let report = report(node, &["--output-format", "json"]).json();
     let guests = report["guests"].as_array().unwrap().iter();
-    guests
-        .map(|guest| (guest["vmid"].as_u64().unwrap(), guest.clone()))
-        .collect()
+    guests.map(|guest| (guest["vmid"].as_u64().unwrap(), guest.clone())).collect()
 }
 
 fn unmanaged(id: u32) -> Vm {
@@ -59,19 +57,12 @@ fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
     node.write_config("");
     let fleet: serde_yaml::Value =
         serde_yaml::from_str(include_str!("../../../data/fleet.yaml")).unwrap();
-    for (id, guest) in ["vms", "containers"]
-        .iter()
-        .flat_map(|kind| fleet[kind].as_mapping().unwrap())
+    for (id, guest) in
+        ["vms", "containers"].iter().flat_map(|kind| fleet[kind].as_mapping().unwrap())
     {
         let config = vm_autoscale_pve::VmConfig::parse(guest["config"].as_str().unwrap());
         if let Some(cores) = guest["load"]["cpu"].as_f64() {
-            records::simulate(
-                &node,
-                id.as_u64().unwrap() as u32,
-                config.cores.into(),
-                cores,
-                14,
-            );
+            records::simulate(&node, id.as_u64().unwrap() as u32, config.cores.into(), cores, 14);
         }
     }
     let before = files(&node.path("etc/pve"));
@@ -79,16 +70,9 @@ fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
     let page = node.path("report.html");
     let all = report(&node, &["--html", page.to_str().unwrap()]);
     let [starved, idle] = ["117", "old-ci"].map(|guest| report(&node, &[guest]));
-    assert_eq!(
-        [all.code, starved.code, idle.code],
-        [Some(3), Some(3), Some(0)],
-        "{all:?}"
-    );
+    assert_eq!([all.code, starved.code, idle.code], [Some(3), Some(3), Some(0)], "{all:?}");
     let screens = [all.stdout, starved.stdout, idle.stdout].join("\n────────\n");
-    assert!(
-        screens.lines().all(|line| line.chars().count() <= 80),
-        "{screens}"
-    );
+    assert!(screens.lines().all(|line| line.chars().count() <= 80), "{screens}");
     let (_, day) = screens.split_once("provisional until ").unwrap();
     insta::assert_snapshot!("fleet", screens.replace(&day[..10], "YYYY-MM-DD"));
     assert_eq!(node.read("report.html").matches("<details").count(), 19);
@@ -97,10 +81,7 @@ fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
 
     node.qm(["set", "117", "--cores", "4"]).succeeded();
     let pending = report(&node, &["117"]).stdout;
-    assert!(
-        pending.contains("Pending for the next power cycle: cores"),
-        "{pending}"
-    );
+    assert!(pending.contains("Pending for the next power cycle: cores"), "{pending}");
 }
 
 #[test]
@@ -110,33 +91,18 @@ fn one_failing_source_or_guest_does_not_hide_the_others() {
     let _never_answers = UnixListener::bind(node.path("run/rrdcached.sock")).unwrap();
     node.faults("- {command: pvesh, args: /nodes/pve1/qemu/102/rrddata, do: fail, text: RRD error, code: 2}");
     node.set_conf(103, "memory", Some("much"));
-    node.write(
-        "var/lib/vm-autoscale/history.db",
-        &"no database".repeat(100),
-    );
+    node.write("var/lib/vm-autoscale/history.db", &"no database".repeat(100));
 
     let guests = guests(&node);
     assert_eq!(guests[&101]["cpu"]["days_of_data"], "records");
     assert_eq!(guests[&102]["cpu"]["days_of_data"], "now");
-    assert!(
-        guests[&102]["cpu"]["missing"]
-            .to_string()
-            .contains("RRD error"),
-        "{guests:?}"
-    );
+    assert!(guests[&102]["cpu"]["missing"].to_string().contains("RRD error"), "{guests:?}");
     assert_eq!(guests[&103]["verdict"], "unknown");
 
     fs::remove_file(node.path("run/rrdcached.sock")).unwrap();
     let run = report(&node, &["101", "999", "--csv"]);
-    assert_eq!(
-        (run.code, run.stdout.lines().count()),
-        (Some(1), 2),
-        "{run:?}"
-    );
-    assert!(
-        run.stderr.contains("999") && run.stderr.contains("history.db"),
-        "{run:?}"
-    );
+    assert_eq!((run.code, run.stdout.lines().count()), (Some(1), 2), "{run:?}");
+    assert!(run.stderr.contains("999") && run.stderr.contains("history.db"), "{run:?}");
 }
 
 #[test]
@@ -148,18 +114,10 @@ fn the_report_of_a_cluster_names_the_nodes_that_do_not_answer() {
     let shape = |scenario: &mut Scenario| {
         scenario.node.cluster = Some("lab".into());
         for (name, online) in [("pve2", true), ("pve3", true), ("pve4", false)] {
-            scenario.others.insert(
-                name.into(),
-                OtherSpec {
-                    online,
-                    ..OtherSpec::default()
-                },
-            );
+            scenario.others.insert(name.into(), OtherSpec { online, ..OtherSpec::default() });
             scenario.elsewhere.entry(name.into()).or_default();
         }
-        scenario
-            .elsewhere
-            .insert("pve2".into(), [(201, unmanaged(201).config())].into());
+        scenario.elsewhere.insert("pve2".into(), [(201, unmanaged(201).config())].into());
     };
     let node = Node::shaped(shape, [unmanaged(101)]);
     // The stand-in for ssh runs the command on the second simulated node, and finds no program on any other.
@@ -210,50 +168,25 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
     );
     on.write("var/lib/pve-sim/pvedaemon", "hides 101");
     let (status, text) = crate::api::metrics_for_auditor(&on);
-    assert!(
-        status == 200 && text.contains("qemu/102") && !text.contains("qemu/101"),
-        "{text}"
-    );
-    assert!(
-        !off.agent(["metrics"])
-            .succeeded()
-            .stdout
-            .contains("vm_autoscale_report_")
-    );
+    assert!(status == 200 && text.contains("qemu/102") && !text.contains("qemu/101"), "{text}");
+    assert!(!off.agent(["metrics"]).succeeded().stdout.contains("vm_autoscale_report_"));
     assert!(daemons.into_iter().all(|daemon| daemon.stop().success()));
 
     let samples = |node: &Node, vm| {
-        node.agent([
-            "history",
-            "--samples",
-            vm,
-            "--since",
-            "1h",
-            "--output-format",
-            "json",
-        ])
+        node.agent(["history", "--samples", vm, "--since", "1h", "--output-format", "json"])
     };
     let series = samples(&on, "101").succeeded().json();
     let need = |resource: &str| {
-        series[resource]["need"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find_map(Value::as_f64)
-            .unwrap()
+        series[resource]["need"].as_array().unwrap().iter().find_map(Value::as_f64).unwrap()
     };
     assert!(
         (0.3..0.7).contains(&need("cpu")) && (1000.0..1400.0).contains(&need("memory")),
         "{series}"
     );
-    assert_eq!(
-        [samples(&on, "102").code, samples(&off, "101").code],
-        [Some(1); 2]
-    );
+    assert_eq!([samples(&on, "102").code, samples(&off, "101").code], [Some(1); 2]);
     let ledger = on.agent(["ledger", "--csv"]).stdout;
-    let billed = ledger
-        .lines()
-        .map(|line| Vec::from_iter(line.split(',').skip(6).take(2)).join(","));
+    let billed =
+        ledger.lines().map(|line| Vec::from_iter(line.split(',').skip(6).take(2)).join(","));
     let mut billed = Vec::from_iter(billed);
     billed.dedup();
     assert_eq!(billed, ["core_hours,gib_hours", "0.000,0.000"], "{ledger}");
@@ -289,14 +222,8 @@ fn rrdcached_gives_the_busiest_minute_of_both_formats_without_pvesh() {
             [&json!(3.0), &json!("records")],
             "{guest}"
         );
-        assert!(
-            (cpu["days"].as_f64().unwrap() - 20.0).abs() < 0.4,
-            "{guest}"
-        );
-        assert_eq!(
-            guest["memory"]["verdict"], "oversized",
-            "`mem` of the records is not the need"
-        );
+        assert!((cpu["days"].as_f64().unwrap() - 20.0).abs() < 0.4, "{guest}");
+        assert_eq!(guest["memory"]["verdict"], "oversized", "`mem` of the records is not the need");
     }
     assert!(node.commands().is_empty());
 }
@@ -322,10 +249,7 @@ fn the_old_file_counts_for_its_time_and_a_destroyed_guest_not_at_all() {
     let guests = guests(&node);
     let seen = [101, 102].map(|vm| {
         let cpu = &guests[&vm]["cpu"];
-        [
-            cpu["peak"].as_f64().unwrap(),
-            cpu["days"].as_f64().unwrap().round(),
-        ]
+        [cpu["peak"].as_f64().unwrap(), cpu["days"].as_f64().unwrap().round()]
     });
     assert_eq!(seen, [[3.0, 20.0], [0.2, 2.0]]);
 }

@@ -23,34 +23,21 @@ groups:
 #[ignore = "needs Debian's prometheus and prometheus-alertmanager: .ci/run full"]
 fn an_alert_of_a_real_alertmanager_makes_the_vm_grow_and_its_end_withdraws_that() {
     let site = Site::with(QUICK, &[]);
-    site.node
-        .set_load(101, |load| load.cpu = Curve::Constant(0.2));
+    site.node.set_load(101, |load| load.cpu = Curve::Constant(0.2));
     let dir = site.node.path("prometheus");
     fs::create_dir_all(&dir).unwrap();
     let at = |name: &str| dir.join(name).display().to_string();
     let write = |name: &str, text: &str| fs::write(at(name), text).unwrap();
-    write(
-        "hints.token",
-        "alice@pve!ci=11111111-2222-3333-4444-555555555555",
-    );
-    write(
-        "scrape.token",
-        "carol@pve!full=22222222-2222-3333-4444-555555555555",
-    );
+    write("hints.token", "alice@pve!ci=11111111-2222-3333-4444-555555555555");
+    write("scrape.token", "carol@pve!full=22222222-2222-3333-4444-555555555555");
     write("rules.yml", RULE);
     // The certificate of this node is its own authority.
     let page = format!("127.0.0.1:{}", site.port);
     let here = |text: String| {
         let certificate = site.node.path("etc/pve/nodes/pve1/pve-ssl.pem");
-        text.replace(
-            "/etc/prometheus/pve-root-ca.pem",
-            &certificate.display().to_string(),
-        )
-        .replace(
-            "/etc/prometheus/vm-autoscale-hints.token",
-            &at("hints.token"),
-        )
-        .replace("/etc/prometheus/vm-autoscale.token", &at("scrape.token"))
+        text.replace("/etc/prometheus/pve-root-ca.pem", &certificate.display().to_string())
+            .replace("/etc/prometheus/vm-autoscale-hints.token", &at("hints.token"))
+            .replace("/etc/prometheus/vm-autoscale.token", &at("scrape.token"))
     };
     let (prometheus, alertmanager) = (reserve_port(), reserve_port());
     let receiver = here(example("alertmanager.yml")).replace("pve1:9808", &page);
@@ -85,17 +72,11 @@ fn an_alert_of_a_real_alertmanager_makes_the_vm_grow_and_its_end_withdraws_that(
     let agent = site.agent.as_ref().unwrap();
     let is_hinted = |state: &serde_json::Value| state["vms"][0]["hints"].is_array();
     assert!(!is_hinted(&agent.state().unwrap()));
-    site.node
-        .set_load(101, |load| load.cpu = Curve::Constant(2.0));
-    eventually("the alert gives the VM all that it may have", || {
-        site.node.vm(101).vcpus == 8
-    });
+    site.node.set_load(101, |load| load.cpu = Curve::Constant(2.0));
+    eventually("the alert gives the VM all that it may have", || site.node.vm(101).vcpus == 8);
     agent.eventually("the hint is the reason", |state| {
         state["vms"][0]["cpu"]["reason"]["by"] == "alice@pve!ci"
     });
-    site.node
-        .set_load(101, |load| load.cpu = Curve::Constant(0.2));
-    agent.eventually("the resolved alert withdraws the hint", |state| {
-        !is_hinted(state)
-    });
+    site.node.set_load(101, |load| load.cpu = Curve::Constant(0.2));
+    agent.eventually("the resolved alert withdraws the hint", |state| !is_hinted(state));
 }

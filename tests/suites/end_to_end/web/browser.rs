@@ -35,12 +35,7 @@ impl Browser {
             session: String::new(),
             _home: home,
         };
-        let mut flags = vec![
-            "--headless=new",
-            "--disable-gpu",
-            "--disable-quic",
-            "--no-first-run",
-        ];
+        let mut flags = vec!["--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run"];
         flags.extend([
             "--disable-background-networking",
             "--disable-component-update",
@@ -76,17 +71,12 @@ impl Browser {
     /// The driver's answer.
     #[track_caller]
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
-        self.answer(method, path, body)
-            .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+        self.answer(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
     /// The driver's answer, or its error.
     fn answer(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
-        let body = if method == "GET" {
-            String::new()
-        } else {
-            body.to_string()
-        };
+        let body = if method == "GET" { String::new() } else { body.to_string() };
         let request = format!(
             "{method} /session{}{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
             self.session,
@@ -108,19 +98,11 @@ impl Browser {
         let mut body = vec![0; length];
         reader.read_exact(&mut body).unwrap();
         let value = serde_json::from_slice::<Value>(&body).unwrap()["value"].clone();
-        if head.contains(" 200 ") {
-            Ok(value)
-        } else {
-            Err(value)
-        }
+        if head.contains(" 200 ") { Ok(value) } else { Err(value) }
     }
 
     fn devtools(&self, command: &str, parameters: &Value) -> Value {
-        self.call(
-            "POST",
-            "/goog/cdp/execute",
-            &json!({"cmd": command, "params": parameters}),
-        )
+        self.call("POST", "/goog/cdp/execute", &json!({"cmd": command, "params": parameters}))
     }
 
     /// Runs a script in each page that is opened from now on, before the page's own.
@@ -143,11 +125,7 @@ impl Browser {
     /// Runs a script and returns its result.
     #[track_caller]
     pub(super) fn run(&self, script: &str) -> Value {
-        self.call(
-            "POST",
-            "/execute/sync",
-            &json!({"script": script, "args": []}),
-        )
+        self.call("POST", "/execute/sync", &json!({"script": script, "args": []}))
     }
 
     /// The result of a script's promise.
@@ -155,19 +133,12 @@ impl Browser {
     pub(super) fn wait_for(&self, promise: &str) -> Value {
         let script =
             format!("const done = arguments[0]; ({promise}).then(done, e => done(String(e)))");
-        self.call(
-            "POST",
-            "/execute/async",
-            &json!({"script": script, "args": []}),
-        )
+        self.call("POST", "/execute/async", &json!({"script": script, "args": []}))
     }
 
     /// The text that can be read.
     pub(super) fn text(&self) -> String {
-        self.run("return document.body.innerText")
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
+        self.run("return document.body.innerText").as_str().unwrap_or_default().to_owned()
     }
 
     /// Waits until the page says `text`.
@@ -180,11 +151,7 @@ impl Browser {
                 last.contains(text)
             });
         }));
-        assert!(
-            shown.is_ok(),
-            "the page does not say {text:?}, but:\n{}",
-            self.text()
-        );
+        assert!(shown.is_ok(), "the page does not say {text:?}, but:\n{}", self.text());
     }
 
     /// Clicks on the first button or link with this text, with the mouse.
@@ -206,10 +173,7 @@ impl Browser {
     pub(super) fn press(&self, keys: &str) {
         let strokes = keys.chars().flat_map(|key| {
             let key = key.to_string();
-            [
-                json!({"type": "keyDown", "value": key}),
-                json!({"type": "keyUp", "value": key}),
-            ]
+            [json!({"type": "keyDown", "value": key}), json!({"type": "keyUp", "value": key})]
         });
         let strokes: Vec<Value> = strokes.collect();
         self.call(
@@ -269,9 +233,7 @@ impl Browser {
         let entries = self.call("POST", "/se/log", &json!({"type": "browser"}));
         let entries = entries.as_array().unwrap().iter();
         let severe = entries.filter(|entry| entry["level"] == "SEVERE");
-        severe
-            .map(|entry| entry["message"].as_str().unwrap().to_owned())
-            .collect()
+        severe.map(|entry| entry["message"].as_str().unwrap().to_owned()).collect()
     }
 
     /// A picture of the whole page or of the window, in the format that the file's name ends with.

@@ -7,9 +7,7 @@ use crate::support::eventually;
 const FILE: &str = "$PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml";
 
 fn configure(play: &mut Play, text: &str) {
-    play.shell(&format!(
-        "echo '{text}' >{FILE} && systemctl reload vm-autoscale"
-    ));
+    play.shell(&format!("echo '{text}' >{FILE} && systemctl reload vm-autoscale"));
 }
 
 fn open_guest(browser: &Browser, vmid: u32, state: &str) {
@@ -19,24 +17,19 @@ fn open_guest(browser: &Browser, vmid: u32, state: &str) {
 
 /// Waits until `command` succeeds.
 fn until(play: &mut Play, command: &str) {
-    play.shell(&format!(
-        "for _ in $(seq 150); do {command} && exit; sleep 1; done; false"
-    ));
+    play.shell(&format!("for _ in $(seq 150); do {command} && exit; sleep 1; done; false"));
 }
 
 /// Checks that the dialog has each line of the preview of `vm-autoscale prepare`, but for the offer of further flags.
 fn has_preview_of(play: &mut Play, browser: &Browser, vmid: u32) {
     browser.says("Nothing has changed yet");
     let words = |text: &str| {
-        String::from_iter(text.split_whitespace())
-            .replace('`', "")
-            .replace("Copy", "")
+        String::from_iter(text.split_whitespace()).replace('`', "").replace("Copy", "")
     };
     let shown = words(&browser.text());
     let printed = play.shell(&format!("COLUMNS=999 vm-autoscale prepare {vmid}; true"));
-    let lines = printed
-        .lines()
-        .filter(|line| !line.contains("--yes") && !line.starts_with("With --"));
+    let lines =
+        printed.lines().filter(|line| !line.contains("--yes") && !line.starts_with("With --"));
     for line in lines {
         assert!(shown.contains(&words(line)), "{line}\n{}", browser.text());
     }
@@ -46,10 +39,7 @@ fn has_preview_of(play: &mut Play, browser: &Browser, vmid: u32) {
 #[ignore = "needs chromium-driver"]
 fn a_vm_is_prepared_grown_and_released_with_the_words_of_the_commands() {
     let (mut play, browser) = Play::open(&[]);
-    configure(
-        &mut play,
-        "{select: {vms: [117]}, vms: {117: {memory: {max: 200%}}}}",
-    );
+    configure(&mut play, "{select: {vms: [117]}, vms: {117: {memory: {max: 200%}}}}");
     open_guest(&browser, 117, "managed");
 
     // Only the device is missing.
@@ -74,20 +64,11 @@ fn a_vm_is_prepared_grown_and_released_with_the_words_of_the_commands() {
 
     // The advice follows the power cycle.
     let advice = "return [...document.querySelectorAll('.card')].find((card) => card.innerText.startsWith('Settings and advice')).innerText";
-    let asks_for_reboot = || {
-        browser
-            .run(advice)
-            .as_str()
-            .unwrap()
-            .contains("qm reboot 117")
-    };
+    let asks_for_reboot = || browser.run(advice).as_str().unwrap().contains("qm reboot 117");
     eventually("the advice has the power cycle", asks_for_reboot);
     play.shell("qm set 117 --agent 1 && qm reboot 117 && load 117 memory 5GiB");
     eventually("the advice no longer has it", || !asks_for_reboot());
-    until(
-        &mut play,
-        "vm-autoscale history 117 | grep -q 'GiB → .*applied'",
-    );
+    until(&mut play, "vm-autoscale history 117 | grep -q 'GiB → .*applied'");
 
     // An event offers only its command for copying.
     play.shell("vm-autoscale manage 106 --max-cpu 200% --prepare");
@@ -151,15 +132,9 @@ fn a_container_that_kept_its_growth_can_be_released_again() {
     let (mut play, browser) = Play::open(&[]);
     let size = "pct config 204 | grep ^memory";
     let configured = play.shell(size);
-    configure(
-        &mut play,
-        "{select: {vms: [204]}, vms: {204: {memory: {max: 200%}}}}",
-    );
+    configure(&mut play, "{select: {vms: [204]}, vms: {204: {memory: {max: 200%}}}}");
     play.shell("load 204 memory 2.5GiB");
-    until(
-        &mut play,
-        &format!("{size} | grep -qvx '{}'", configured.trim()),
-    );
+    until(&mut play, &format!("{size} | grep -qvx '{}'", configured.trim()));
     open_guest(&browser, 204, "managed");
     browser.click("Release…");
     browser.click("Release 1 guest");
@@ -172,10 +147,7 @@ fn a_container_that_kept_its_growth_can_be_released_again() {
     browser.click("Release…");
     browser.click("Release 1 guest");
     browser.says("Finished: 1 done.");
-    until(
-        &mut play,
-        &format!("{size} | grep -qx '{}'", configured.trim()),
-    );
+    until(&mut play, &format!("{size} | grep -qx '{}'", configured.trim()));
     play.end();
 }
 
@@ -198,9 +170,6 @@ fn the_editor_names_an_overridden_value_and_keeps_a_draft_in_a_conflict() {
     browser.click("Save");
     browser.says("Saved");
     browser.says("its own file overrides it");
-    assert_eq!(
-        play.shell(&format!("cat {FILE}")).trim(),
-        "check_interval: 2s"
-    );
+    assert_eq!(play.shell(&format!("cat {FILE}")).trim(), "check_interval: 2s");
     play.end();
 }

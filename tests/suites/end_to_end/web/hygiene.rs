@@ -20,10 +20,7 @@ fn ticks(site: &Site) -> [u64; 2] {
 fn assert_decides_in_time(site: &Site, before: &[u64; 2]) {
     let now = ticks(site);
     let (made, missed) = (now[0] - before[0], now[1] - before[1]);
-    assert!(
-        missed <= 1 + made / 4,
-        "{missed} of {made} decisions were missed"
-    );
+    assert!(missed <= 1 + made / 4, "{missed} of {made} decisions were missed");
 }
 
 #[test]
@@ -41,10 +38,7 @@ fn each_answer_is_guarded_and_the_page_needs_no_login() {
         assert!(page.contains(line), "{line}: {page}");
     }
     let compressed = site.ask(&["GET /main.js HTTP/1.1", "Accept-Encoding: gzip, br"], "");
-    assert!(
-        compressed.contains("content-encoding: gzip"),
-        "{compressed}"
-    );
+    assert!(compressed.contains("content-encoding: gzip"), "{compressed}");
     assert_eq!(status(&site.ask(&["GET /nothing HTTP/1.1"], "")), 404);
     for method in ["POST", "OPTIONS", "TRACE"] {
         let refused = site.ask(&[&format!("{method} / HTTP/1.1")], "");
@@ -52,14 +46,9 @@ fn each_answer_is_guarded_and_the_page_needs_no_login() {
     }
 
     let login = site.ask(&["GET /login HTTP/1.1"], "");
-    assert!(
-        login.contains("location: https://127.0.0.1:8006/"),
-        "{login}"
-    );
+    assert!(login.contains("location: https://127.0.0.1:8006/"), "{login}");
     let mut plain = TcpStream::connect(("127.0.0.1", site.port)).unwrap();
-    plain
-        .write_all(b"GET / HTTP/1.1\r\nHost: pve1:9808\r\n\r\n")
-        .unwrap();
+    plain.write_all(b"GET / HTTP/1.1\r\nHost: pve1:9808\r\n\r\n").unwrap();
     let mut answer = String::new();
     plain.read_to_string(&mut answer).unwrap();
     assert!(answer.contains("location: https://pve1:9808/"), "{answer}");
@@ -69,11 +58,7 @@ fn each_answer_is_guarded_and_the_page_needs_no_login() {
 fn no_header_makes_a_visitor_root() {
     let site = Site::with(QUICK, &[]);
     assert_eq!(status(&site.ask(&["GET /api/v1/node HTTP/1.1"], "")), 401);
-    for forged in [
-        "X-Forwarded-For: 127.0.0.1",
-        "x-forwarded-for:",
-        "Forwarded: for=127.0.0.1",
-    ] {
+    for forged in ["X-Forwarded-For: 127.0.0.1", "x-forwarded-for:", "Forwarded: for=127.0.0.1"] {
         let answer = site.ask(&["GET /api/v1/node HTTP/1.1", forged], "");
         assert_eq!(status(&answer), 401, "{forged}: {answer}");
     }
@@ -95,11 +80,7 @@ fn no_page_of_another_server_can_order() {
     assert_eq!(order(&[&own, json]), 403, "alice may not change VM 102");
     // Browsers send these headers, including the cookie, for a page on another port of the same host (measured).
     for foreign in [
-        &[
-            other,
-            "Sec-Fetch-Site: same-site",
-            "Content-Type: text/plain",
-        ][..],
+        &[other, "Sec-Fetch-Site: same-site", "Content-Type: text/plain"][..],
         &[other, json],
         &[&own, "Content-Type: text/plain"],
         &[&own, json, "Sec-Fetch-Site: cross-site"],
@@ -111,17 +92,11 @@ fn no_page_of_another_server_can_order() {
     // Six orders are as many as one address may send at once.
     let mut preflight = String::new();
     eventually("the address may ask again", || {
-        preflight = site.ask(
-            &["OPTIONS /api/v1/guests/qemu/101/apply HTTP/1.1", other],
-            "",
-        );
+        preflight = site.ask(&["OPTIONS /api/v1/guests/qemu/101/apply HTTP/1.1", other], "");
         status(&preflight) != 429
     });
     assert_eq!(status(&preflight), 405, "{preflight}");
-    assert!(
-        !preflight.to_lowercase().contains("access-control"),
-        "{preflight}"
-    );
+    assert!(!preflight.to_lowercase().contains("access-control"), "{preflight}");
 }
 
 #[test]
@@ -139,10 +114,7 @@ fn requests_that_are_too_large_or_too_frequent_are_refused() {
     let before = ticks(&site);
     // On one connection, so that only the requests count.
     let mut stream = site.connect();
-    let request = format!(
-        "GET /api/v1/health HTTP/1.1\r\nHost: 127.0.0.1:{}\r\n\r\n",
-        site.port
-    );
+    let request = format!("GET /api/v1/health HTTP/1.1\r\nHost: 127.0.0.1:{}\r\n\r\n", site.port);
     let mut answers = Vec::new();
     let mut buffer = [0; 4096];
     while !answers.contains(&429) {
@@ -184,25 +156,13 @@ fn slow_connections_are_cut_off_and_the_agent_goes_on_without_the_page() {
         let mut rest = Vec::new();
         let _ = stream.read_to_end(&mut rest);
     }
-    assert_eq!(
-        status(&site.ask(&["GET / HTTP/1.1"], "")),
-        200,
-        "there is room again"
-    );
+    assert_eq!(status(&site.ask(&["GET / HTTP/1.1"], "")), 200, "there is room again");
     eventually("the deaf client is cut off as well", || open() <= at_first);
     assert_decides_in_time(&site, &before);
 
     let agent = site.agent.as_ref().unwrap();
     let before = agent.state().unwrap()["at"].clone();
-    let Site {
-        web,
-        agent: Some(agent),
-        node,
-        ..
-    } = site
-    else {
-        unreachable!()
-    };
+    let Site { web, agent: Some(agent), node, .. } = site else { unreachable!() };
     web.crash();
     agent.eventually("the agent goes on", |state| state["at"] != before);
     eventually("VM 101 gets what it needs", || node.vm(101).vcpus >= 4);
@@ -242,23 +202,14 @@ fn a_new_certificate_is_used_at_once_and_one_that_is_broken_changes_nothing() {
     assert!(name().contains("pve1"), "{}", name());
     certify(&site.node, "renewed");
     site.web.signal(Signal::SIGHUP);
-    eventually("the new certificate is in use", || {
-        name().contains("renewed")
-    });
-    site.node.write(
-        "etc/pve/nodes/pve1/pve-ssl.pem",
-        "-----BEGIN CERTIFICATE-----\nbroken\n",
-    );
+    eventually("the new certificate is in use", || name().contains("renewed"));
+    site.node.write("etc/pve/nodes/pve1/pve-ssl.pem", "-----BEGIN CERTIFICATE-----\nbroken\n");
     site.web.signal(Signal::SIGHUP);
-    eventually("the fault is reported", || {
-        site.web.log().contains("pve-ssl.pem cannot be used")
-    });
+    eventually("the fault is reported", || site.web.log().contains("pve-ssl.pem cannot be used"));
     std::fs::remove_file(site.node.path("etc/pve/nodes/pve1/pve-ssl.pem")).unwrap();
     site.web.signal(Signal::SIGHUP);
     eventually("the missing file is reported", || {
-        site.web
-            .log()
-            .contains("the previous certificate stays in use")
+        site.web.log().contains("the previous certificate stays in use")
     });
     assert!(name().contains("renewed"));
 }
@@ -268,9 +219,7 @@ fn without_a_certificate_nothing_is_served_and_the_file_is_named() {
     let node = crate::support::Node::with([]);
     node.write_config(QUICK);
     let agent = node.daemon();
-    eventually("the agent listens", || {
-        node.path("run/vm-autoscale/web.sock").exists()
-    });
+    eventually("the agent listens", || node.path("run/vm-autoscale/web.sock").exists());
     let run = node.agent(["web", "--listen", "127.0.0.1:0"]);
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("pve-ssl.pem"), "{run:?}");

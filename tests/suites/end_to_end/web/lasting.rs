@@ -44,13 +44,9 @@ fn many_events_at_once_are_few_requests_and_times_are_by_the_nodes_clock() {
          look(true)",
     );
     let decided = "return document.querySelector('.pulse').title";
-    eventually("a hidden tab knows of no decision", || {
-        browser.run(decided) == ""
-    });
+    eventually("a hidden tab knows of no decision", || browser.run(decided) == "");
     browser.run("look(false)");
-    eventually("the page is up to date again", || {
-        browser.run(decided) != ""
-    });
+    eventually("the page is up to date again", || browser.run(decided) != "");
 }
 
 #[test]
@@ -117,14 +113,9 @@ fn a_page_that_wakes_up_listens_anew_and_a_slow_agent_is_not_called_silent() {
     browser.go_as(ROOT, &site.url());
     browser.says("102 mail");
     let text = browser.text();
-    assert!(
-        text.contains("Live") && !text.contains("has not decided"),
-        "{text}"
-    );
+    assert!(text.contains("Live") && !text.contains("has not decided"), "{text}");
     browser.run("const own = Date.now; Date.now = () => own() + 28800000");
-    eventually("there is another stream", || {
-        browser.run("return streams > 1") == true
-    });
+    eventually("there is another stream", || browser.run("return streams > 1") == true);
     browser.says("Live");
 }
 

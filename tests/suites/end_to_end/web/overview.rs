@@ -19,9 +19,7 @@ fn a_reason_stands_out_only_if_status_also_colours_it() {
         browser.go_as(ROOT, &format!("{}{view}", site.url()));
         for (vmid, class) in [(102, "managed"), (101, "managed notable")] {
             let found = format!("document.querySelector('tr:has([href$=\"/{vmid}\"]) .managed')");
-            eventually(class, || {
-                browser.run(&format!("return {found}?.className")) == class
-            });
+            eventually(class, || browser.run(&format!("return {found}?.className")) == class);
         }
     }
 }
@@ -31,17 +29,13 @@ fn a_reason_stands_out_only_if_status_also_colours_it() {
 fn the_guests_of_a_filter_are_released_and_managed_after_a_preview() {
     let site = Site::with("profiles: {default: {mode: observe}}\n", &[]);
     let is_tagged = |file: &str| {
-        site.node
-            .read(&format!("etc/pve/nodes/pve1/{file}.conf"))
-            .contains("tags: autoscale")
+        site.node.read(&format!("etc/pve/nodes/pve1/{file}.conf")).contains("tags: autoscale")
     };
     let browser = Browser::open(1280, false);
     browser.go_as(ROOT, &format!("{}#/?kind=VM", site.url()));
     browser.says("4 of 5");
-    for (action, before, after) in [
-        ("Release", true, "1 managed"),
-        ("Manage", false, "5 managed"),
-    ] {
+    for (action, before, after) in [("Release", true, "1 managed"), ("Manage", false, "5 managed")]
+    {
         browser.run("document.querySelector('thead input').click()");
         browser.click(&format!("{action} 4…"));
         browser.says("Nothing has changed yet");
@@ -51,10 +45,7 @@ fn the_guests_of_a_filter_are_released_and_managed_after_a_preview() {
         browser.says("Finished: 4 done.");
         browser.click("Close");
         browser.says(after);
-        assert_eq!(
-            ["qemu-server/102", "lxc/200"].map(is_tagged),
-            [!before, true]
-        );
+        assert_eq!(["qemu-server/102", "lxc/200"].map(is_tagged), [!before, true]);
     }
     assert_eq!(browser.complaints(), [""; 0], "no request was refused");
 }
@@ -104,10 +95,7 @@ fn a_user_who_may_only_see_a_guest_is_offered_nothing() {
     browser.run("document.querySelector('thead input').click()");
     browser.says("Your permissions allow no change");
     let answer = site.get(ALICE, "overview");
-    assert!(
-        answer.contains("\"physical_mib\":null") && !answer.contains("secret"),
-        "{answer}"
-    );
+    assert!(answer.contains("\"physical_mib\":null") && !answer.contains("secret"), "{answer}");
 }
 
 /// Makes the report a day old, with VM 101 starved of CPU.
@@ -127,10 +115,7 @@ window.fetch = async (path, request) => {
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_scale_up_ends_the_verdict_of_an_older_report() {
-    let site = Site::with(
-        "check_interval: 1s\nprofiles: {default: {mode: observe}}\n",
-        &[],
-    );
+    let site = Site::with("check_interval: 1s\nprofiles: {default: {mode: observe}}\n", &[]);
     let browser = Browser::open(1280, false);
     browser.before_each_page(OUTDATED);
     browser.go_as(ROOT, &site.url());
@@ -141,10 +126,7 @@ fn a_scale_up_ends_the_verdict_of_an_older_report() {
         browser.wait_for("import('/live.js').then(({ask}) => ask('node/reload', 'POST'))");
     assert!(reloaded.is_object(), "{reloaded}");
     eventually("the verdict is over", || {
-        browser
-            .run(verdict)
-            .as_str()
-            .is_some_and(|it| it != "starved")
+        browser.run(verdict).as_str().is_some_and(|it| it != "starved")
     });
     assert!(site.node.vm(101).vcpus > 1);
 }
@@ -165,9 +147,7 @@ fn the_table_and_its_selection_stay_while_a_new_overview_is_slow() {
         browser.go_as(ROOT, &format!("{}{view}", site.url()));
         browser.says("102 mail");
         browser.click("Configuration");
-        eventually("the view is left", || {
-            browser.run(&format!("return {ROWS}.length")) == 0
-        });
+        eventually("the view is left", || browser.run(&format!("return {ROWS}.length")) == 0);
         browser.run(NO_MORE_OVERVIEWS);
         browser.run(&format!("location.hash = '{view}'"));
         browser.says("102 mail");

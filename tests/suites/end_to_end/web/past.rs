@@ -35,16 +35,8 @@ pub(super) const LEAST_MIB: u64 = 2048;
 impl Repeated {
     /// Has the agent decide a day of this `shape`.
     pub(super) fn new(id: u32, name: &'static str, shape: Shape) -> Self {
-        let load = Load {
-            shape,
-            seed: id.into(),
-            cores: 4.0,
-            memory_mib: 7168.0,
-        };
-        let day = load
-            .points()
-            .take(DAY)
-            .map(|point| (point.cores, point.memory_mib));
+        let load = Load { shape, seed: id.into(), cores: 4.0, memory_mib: 7168.0 };
+        let day = load.points().take(DAY).map(|point| (point.cores, point.memory_mib));
         let wanted: [Vec<f64>; 2] = day.unzip().into();
         let mut own = VmSettings::default();
         own.cpu.max = Some(Cores::whole(MOST.0));
@@ -63,12 +55,7 @@ impl Repeated {
             };
             replay.size_history(&Demand::new(&points, MINUTE).unwrap())
         });
-        Self {
-            id,
-            name,
-            wanted,
-            given,
-        }
+        Self { id, name, wanted, given }
     }
 
     /// The VM with its size and load after the last day.
@@ -130,24 +117,17 @@ pub(super) fn write(node: &Node, vms: &[Repeated]) {
         let mut recorder = Recorder::start(path.clone()).unwrap();
         for minute in part * AT_ONCE..((part + 1) * AT_ONCE).min(DAYS * 1440) {
             let at = Moment::from_millis(begin + minute * 60_000);
-            let samples: Vec<Sample> = (vms.iter())
-                .map(|vm| vm.sample((minute % 1440) as usize))
-                .collect();
+            let samples: Vec<Sample> =
+                (vms.iter()).map(|vm| vm.sample((minute % 1440) as usize)).collect();
             recorder.record(at, &samples, MINUTE * 2, Mib::gib(1));
         }
         crate::history::finish_writing(&mut recorder, clock::now());
         assert_eq!(recorder.dropped(), 0);
     }
     let mut events: Vec<(i64, Value)> = (0..DAYS)
-        .flat_map(|day| {
-            vms.iter()
-                .flat_map(move |vm| vm.changes(begin + day * DAY_MS))
-        })
+        .flat_map(|day| vms.iter().flat_map(move |vm| vm.changes(begin + day * DAY_MS)))
         .collect();
     events.sort_by_key(|(at, _)| *at);
-    let lines: String = events
-        .iter()
-        .map(|(_, event)| format!("{event}\n"))
-        .collect();
+    let lines: String = events.iter().map(|(_, event)| format!("{event}\n")).collect();
     node.write("var/lib/vm-autoscale/history.jsonl", &lines);
 }

@@ -78,19 +78,11 @@ const CUT_CELLS: &str = "return [...document.querySelectorAll('.guests td:not(.l
 
 /// Takes a picture at both widths and in both themes, and checks each view.
 fn inspect(browser: &Browser, name: &str) {
-    for (width, theme) in [
-        (390, "light"),
-        (390, "dark"),
-        (1440, "dark"),
-        (1440, "light"),
-    ] {
+    for (width, theme) in [(390, "light"), (390, "dark"), (1440, "dark"), (1440, "light")] {
         browser.emulate(width, theme == "dark");
         assert_eq!(browser.barriers(), "", "{name} at {width}, {theme}");
         assert_eq!(browser.run(CUT_CELLS), "", "{name} at {width}");
-        browser.picture(
-            &pictures().join(format!("play-{name}-{width}-{theme}.png")),
-            false,
-        );
+        browser.picture(&pictures().join(format!("play-{name}-{width}-{theme}.png")), false);
     }
 }
 
@@ -98,12 +90,7 @@ fn inspect(browser: &Browser, name: &str) {
 #[ignore = "needs chromium-driver"]
 fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     let (play, browser) = Play::open(&[]);
-    for text in [
-        "none managed",
-        "Starved: erp",
-        "can be freed",
-        "more guests fit",
-    ] {
+    for text in ["none managed", "Starved: erp", "can be freed", "more guests fit"] {
         browser.says(text);
     }
     // The agent has no overview in its first seconds, and the page asks again.
@@ -128,10 +115,7 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     browser.click("Manage 19…");
     confirm(&browser, "Manage 19 guests", 19);
     browser.click("Close");
-    for (name, view, text) in [
-        ("after", "", "19 managed"),
-        ("cluster", "cluster", "Reclaimed"),
-    ] {
+    for (name, view, text) in [("after", "", "19 managed"), ("cluster", "cluster", "Reclaimed")] {
         browser.run(&format!("location.hash = '#/{view}'"));
         browser.says(text);
         inspect(&browser, name);
@@ -142,24 +126,16 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     eventually("each pool has a whole month", || {
         // VM 118 has 8 cores and 16 GiB, which cost 0.16 an hour.
         let text = browser.text();
-        ["107.52", "111.36", "115.20", "119.04"]
-            .iter()
-            .any(|cost| text.contains(cost))
+        ["107.52", "111.36", "115.20", "119.04"].iter().any(|cost| text.contains(cost))
     });
     let bill = browser.text();
-    assert!(
-        !bill.contains("no price") && !bill.contains("begins at"),
-        "{bill}"
-    );
+    assert!(!bill.contains("no price") && !bill.contains("begins at"), "{bill}");
     inspect(&browser, "bill");
     browser.picture(&picture_of_manual("bill"), false);
     assert_eq!(browser.complaints(), [""; 0]);
 
     // The recorded ticket lacks the secret of the link.
-    browser.go_as(
-        ROOT,
-        browser.run("return location.origin").as_str().unwrap(),
-    );
+    browser.go_as(ROOT, browser.run("return location.origin").as_str().unwrap());
     browser.says("Log in to Proxmox VE");
     play.end();
 }
@@ -168,9 +144,7 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
 fn select(browser: &Browser, names: &[&str]) {
     for name in names {
         let field = format!("document.querySelector('[aria-label=\"Select {name}\"]')");
-        eventually(name, || {
-            browser.run(&format!("{field}?.click(); return !!{field}")) == true
-        });
+        eventually(name, || browser.run(&format!("{field}?.click(); return !!{field}")) == true);
     }
 }
 
@@ -234,9 +208,7 @@ fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
     play.shell(POWER_CYCLES);
     row_says(&browser, 118, "of 8 GiB");
     eventually("no guest is starved or waits", || {
-        browser
-            .run("return document.querySelector('.starved, .pending')")
-            .is_null()
+        browser.run("return document.querySelector('.starved, .pending')").is_null()
     });
 
     // A release takes no memory that a guest uses.

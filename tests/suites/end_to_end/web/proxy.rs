@@ -26,14 +26,7 @@ fn nginx(site: &Site, port: u16, home: &Scratch) -> Server {
          }} }}"
     );
     std::fs::write(home.path().join("nginx.conf"), config).unwrap();
-    let arguments = [
-        "-e",
-        "stderr",
-        "-p",
-        home.path().to_str().unwrap(),
-        "-c",
-        "nginx.conf",
-    ];
+    let arguments = ["-e", "stderr", "-p", home.path().to_str().unwrap(), "-c", "nginx.conf"];
     Server::start("/usr/sbin/nginx", &arguments, port, home.path())
 }
 
@@ -91,9 +84,7 @@ fn works_behind(proxy: fn(&Site, u16, &Scratch) -> Server, options: &[&str]) {
     browser.before_each_page("document.cookie = 'city=Köln; path=/'");
     browser.go_as(ROOT, &format!("https://127.0.0.1:{port}/autoscale"));
     browser.says("102 mail");
-    site.node
-        .agent(["pause", "--reason", "new disks"])
-        .succeeded();
+    site.node.agent(["pause", "--reason", "new disks"]).succeeded();
     browser.says("new disks");
     browser.click("Resume");
     browser.says("Resumed");
@@ -115,13 +106,7 @@ fn a_body_in_chunks_is_accepted_up_to_the_limit_below_the_base_path_and_at_the_r
     let post = |path: &str, body: &str| {
         let first = format!("POST {path} HTTP/1.1");
         let json = "Content-Type: application/json";
-        let lines = [
-            &first,
-            &cookie,
-            json,
-            "Sec-Fetch-Site: same-origin",
-            CHUNKED,
-        ];
+        let lines = [&first, &cookie, json, "Sec-Fetch-Site: same-origin", CHUNKED];
         site.ask(&lines, body)
     };
     let in_chunks = |parts: &[&str]| -> String {
@@ -132,9 +117,7 @@ fn a_body_in_chunks_is_accepted_up_to_the_limit_below_the_base_path_and_at_the_r
     let paused = post("/autoscale/api/v1/node/pause", &body);
     assert_eq!(status(&paused), 200, "{paused}");
     let agent = site.agent.as_ref().unwrap();
-    agent.eventually("the reason is whole", |state| {
-        state["pause"]["reason"] == "new disks"
-    });
+    agent.eventually("the reason is whole", |state| state["pause"]["reason"] == "new disks");
 
     let resume = "/api/v1/node/resume";
     let half = " ".repeat(33 << 10);

@@ -26,13 +26,8 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
         (104, "erp", 4, 0.4, 1500.0),
     ];
     let vms = guests.map(|(id, name, gib, cores, mib)| {
-        let vm = Vm::stock(id)
-            .name(name)
-            .memory(gib * 1024)
-            .cpu(cores)
-            .uses_memory(mib);
-        vm.guest(|guest| guest.statistics = Statistics::NewQemuNewKernel)
-            .stopped()
+        let vm = Vm::stock(id).name(name).memory(gib * 1024).cpu(cores).uses_memory(mib);
+        vm.guest(|guest| guest.statistics = Statistics::NewQemuNewKernel).stopped()
     });
     let node = Node::shaped(
         |scenario| (scenario.node.cpus, scenario.node.memory_mib) = (32, 64 * 1024),
@@ -41,9 +36,7 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
     node.write_config(CONFIG);
     let site = Site::with_node(node, &[]);
     for (id, ..) in guests {
-        eventually("the VM is prepared", || {
-            site.node.conf(id).contains("virtio-mem-pci")
-        });
+        eventually("the VM is prepared", || site.node.conf(id).contains("virtio-mem-pci"));
         site.node.qm(["start", &id.to_string()]).succeeded();
     }
     let browser = Browser::open(1280, false);
@@ -52,9 +45,7 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
         browser.says("Managed guests");
         eventually(&format!("the first row has {texts:?}"), || {
             let row = browser.run(FIRST_ROW);
-            texts
-                .iter()
-                .all(|text| row.as_str().unwrap().contains(text))
+            texts.iter().all(|text| row.as_str().unwrap().contains(text))
         });
     };
     row_has(&[

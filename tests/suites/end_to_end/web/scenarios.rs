@@ -41,14 +41,8 @@ const ENTER: &str = "\u{E007}";
 /// (proxmox-widget-toolkit: src/Utils.js: setAuthData). The browser can open connections that it does not use.
 fn proxmox_ve() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!(
-        "http://127.0.0.1:{}/",
-        listener.local_addr().unwrap().port()
-    );
-    let cookie = format!(
-        "PVEAuthCookie={}; path=/; SameSite=Lax",
-        ALICE.replace(':', "%3A")
-    );
+    let url = format!("http://127.0.0.1:{}/", listener.local_addr().unwrap().port());
+    let cookie = format!("PVEAuthCookie={}; path=/; SameSite=Lax", ALICE.replace(':', "%3A"));
     let page = format!(
         "<title>Proxmox VE</title><button onclick=\"document.cookie='{cookie}'; document.title='in'\">Login</button>"
     );
@@ -91,16 +85,10 @@ fn a_user_of_proxmox_ve_sees_only_the_vms_and_actions_that_the_login_grants() {
         cookie.as_str().unwrap().contains("renewed")
     });
     let text = browser.text();
-    assert!(
-        !text.contains("secret"),
-        "a VM that alice may not see: {text}"
-    );
+    assert!(!text.contains("secret"), "a VM that alice may not see: {text}");
     assert!(text.contains("<img src=x"), "a name is text: {text}");
     for of_the_node in ["Pause…", "Cluster", "Configuration"] {
-        assert!(
-            !text.contains(of_the_node),
-            "{of_the_node} is offered: {text}"
-        );
+        assert!(!text.contains(of_the_node), "{of_the_node} is offered: {text}");
     }
     browser.click("102 mail");
     browser.says("Recent events");
@@ -130,9 +118,7 @@ fn a_recommendation_is_applied_unless_it_has_changed() {
     browser.says("The recommendation has changed");
     assert_eq!(site.node.vm(101).vcpus, 1, "nothing was changed");
     browser.click("Apply");
-    eventually("VM 101 has what was recommended", || {
-        site.node.vm(101).vcpus >= 4
-    });
+    eventually("VM 101 has what was recommended", || site.node.vm(101).vcpus >= 4);
     // The outcome stays visible after the recommendation is gone.
     browser.says("VM 101: 1 core → ");
     browser.go(&format!("{}#/vm/101", site.url()));
@@ -164,9 +150,7 @@ fn a_user_limits_his_vm_where_the_administrator_allows_it() {
     browser.click("Limit CPU");
     browser.says("At most 6 cores");
     let agent = site.agent.as_ref().unwrap();
-    agent.eventually("the limit is valid", |state| {
-        state["vms"][0]["cpu"]["max"] == 6.0
-    });
+    agent.eventually("the limit is valid", |state| state["vms"][0]["cpu"]["max"] == 6.0);
     // The form has no field for an end, and keeps the one that the user has set through the API.
     let answer = browser.wait_for(
         "import('/live.js').then(({ask}) =>
@@ -178,12 +162,8 @@ fn a_user_limits_his_vm_where_the_administrator_allows_it() {
     browser.click("Limit CPU");
     browser.says("At most 4 cores until");
     browser.click("Remove");
-    agent.eventually("the limit is removed", |state| {
-        state["vms"][0]["cpu"]["max"] == 8.0
-    });
-    site.node
-        .agent(["limits", "101", "--max-cpu", "3"])
-        .succeeded();
+    agent.eventually("the limit is removed", |state| state["vms"][0]["cpu"]["max"] == 8.0);
+    site.node.agent(["limits", "101", "--max-cpu", "3"]).succeeded();
     browser.says("At most 3 cores");
     browser.click("Remove");
     browser.says("root@pam has set the limits of the CPU");
@@ -217,9 +197,7 @@ fn root_pauses_the_node_mends_the_configuration_and_sees_the_agent_restart() {
     browser.says("Line 1");
     browser.says("check_intervall");
     write("check_interval: 2s\n");
-    eventually("the fault is gone", || {
-        !browser.text().contains("check_intervall")
-    });
+    eventually("the fault is gone", || !browser.text().contains("check_intervall"));
     browser.click("Save");
     eventually("the file is written", || {
         let file = site.node.path("etc/pve/vm-autoscale/config.yaml");
@@ -237,9 +215,7 @@ fn root_pauses_the_node_mends_the_configuration_and_sees_the_agent_restart() {
     browser.says("Live");
     // The page repeats the requests that failed before.
     browser.says("Stop managing it");
-    eventually("the page is as before", || {
-        !browser.text().contains("does not answer")
-    });
+    eventually("the page is as before", || !browser.text().contains("does not answer"));
 }
 
 #[test]
@@ -268,11 +244,7 @@ fn all_examples_together_are_a_valid_configuration() {
     });
     browser.click("Save");
     browser.says("Saved");
-    assert!(
-        site.node
-            .read("etc/pve/vm-autoscale/config.yaml")
-            .contains("core_hour")
-    );
+    assert!(site.node.read("etc/pve/vm-autoscale/config.yaml").contains("core_hour"));
     browser.click("Events");
     browser.click("Ledger");
     browser.says("Save as CSV");
@@ -305,9 +277,7 @@ fn the_page_is_used_by_keyboard_alone() {
     browser.says("Recent events");
     tab_to("Week");
     browser.press(ENTER);
-    eventually("a week is shown", || {
-        browser.run("return location.hash") == "#/vm/101?span=week"
-    });
+    eventually("a week is shown", || browser.run("return location.hash") == "#/vm/101?span=week");
 }
 
 /// Screenshots of this run, for manual inspection.
@@ -335,10 +305,7 @@ fn each_view_fits_each_screen_and_passes_the_accessibility_check() {
             browser.says(says);
             let over = browser
                 .run("const e = document.documentElement; return e.scrollWidth - e.clientWidth");
-            assert!(
-                over.as_i64() <= Some(0),
-                "{view} at {width} is wider than the screen: {over}"
-            );
+            assert!(over.as_i64() <= Some(0), "{view} at {width} is wider than the screen: {over}");
             assert_eq!(browser.barriers(), "", "{view} at {width}");
             let name = view.replace('/', "-");
             browser.picture(&pictures().join(format!("web-{width}-{name}.png")), true);
@@ -355,10 +322,8 @@ fn with_a_week() -> Site {
         ("wiki", Shape::NightlyJob),
         ("mail", Shape::Bursts),
     ];
-    let vms: Vec<Repeated> = (101..)
-        .zip(week)
-        .map(|(id, (name, shape))| Repeated::new(id, name, shape))
-        .collect();
+    let vms: Vec<Repeated> =
+        (101..).zip(week).map(|(id, (name, shape))| Repeated::new(id, name, shape)).collect();
     let node = Node::with(vms.iter().map(Repeated::vm));
     // The policy decides the size after the week. A minimum above this size gives a recommendation.
     let min = node.vm(102).vcpus + 1;
@@ -401,9 +366,7 @@ fn a_week_of_changes_is_drawn_with_their_reasons() {
     browser.run("location.hash = '#/vm/101?span=week'");
     browser.says("cores instead of the configured");
     browser.says("because the guest needed more");
-    eventually("both charts are drawn", || {
-        browser.run("return drawn.length >= 2") == true
-    });
+    eventually("both charts are drawn", || browser.run("return drawn.length >= 2") == true);
     let weight = browser.run(
         "const files = ['navigation', 'resource'].flatMap(kind => performance.getEntriesByType(kind));
          return files.filter(file => !file.name.includes('/api/')).reduce((sum, file) => sum + file.encodedBodySize, 0)",

@@ -50,9 +50,7 @@ impl Site {
     pub(super) fn with_node(node: Node, options: &[&str]) -> Self {
         certify(&node, "pve1");
         let agent = node.daemon();
-        agent.eventually("the agent decides", |state| {
-            state["vms"][3]["vmid"].is_number()
-        });
+        agent.eventually("the agent decides", |state| state["vms"][3]["vmid"].is_number());
         let words = ["web", "--listen", "127.0.0.1:0"];
         let web = node.beside(words.iter().chain(options));
         let port = || {
@@ -62,12 +60,7 @@ impl Site {
         };
         eventually("the page is served", || port().is_some());
         let port = port().unwrap();
-        Self {
-            node,
-            agent: Some(agent),
-            web,
-            port,
-        }
+        Self { node, agent: Some(agent), web, port }
     }
 
     pub(super) fn url(&self) -> String {
@@ -107,10 +100,7 @@ impl Site {
 
 /// The status of an answer.
 pub(super) fn status(answer: &str) -> u16 {
-    let status = answer
-        .split(' ')
-        .nth(1)
-        .and_then(|status| status.parse().ok());
+    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
     status.unwrap_or(0)
 }
 

@@ -77,9 +77,7 @@ fn a_kill_a_shortage_and_a_problem_have_marks_whose_words_the_keyboard_reaches()
     browser.before_each_page(LIMITS);
     browser.go_as(ROOT, &format!("{}#/vm/101?span=hour", site.url()));
     let marks = "document.querySelector('input[aria-label=\"Events of Memory of VM 101\"]')";
-    eventually("the events have marks", || {
-        browser.run(&format!("return {marks}?.max")) == "2"
-    });
+    eventually("the events have marks", || browser.run(&format!("return {marks}?.max")) == "2");
     browser.run(&format!("{marks}.focus()"));
     for (sign, words) in [
         ("!", "Needs more than its maximum"),
@@ -100,10 +98,7 @@ fn a_kill_a_shortage_and_a_problem_have_marks_whose_words_the_keyboard_reaches()
 
     let legend = browser.run("return document.querySelector('figcaption').innerText");
     let legend = legend.as_str().unwrap();
-    assert!(
-        legend.contains("Limits") && !legend.contains("Limits now"),
-        "{legend}"
-    );
+    assert!(legend.contains("Limits") && !legend.contains("Limits now"), "{legend}");
     browser
         .run("document.querySelectorAll('figcaption details').forEach((all) => (all.open = true))");
     browser.says("1 MiB to 3 MiB");

@@ -45,13 +45,7 @@ struct Event {
 }
 
 const fn event(name: &'static str, size: Size, happens: fn(&Node, Daemon) -> Daemon) -> Event {
-    Event {
-        name,
-        happens,
-        offset: 0,
-        size,
-        warning: None,
-    }
+    Event { name, happens, offset: 0, size, warning: None }
 }
 
 const EVENTS: [Event; 9] = [
@@ -63,10 +57,7 @@ const EVENTS: [Event; 9] = [
     }),
     event("resize down", (1, 3072), |node, daemon| {
         for_all(node, "shutdown {}");
-        for_all(
-            node,
-            "set {} --cores 1 --vcpus 1 --memory 3072 --balloon 3072",
-        );
+        for_all(node, "set {} --cores 1 --vcpus 1 --memory 3072 --balloon 3072");
         await_size(&daemon, 3072);
         restart(node, "start {}");
         daemon
@@ -80,9 +71,7 @@ const EVENTS: [Event; 9] = [
                 let clone = id + 100;
                 qm(node, &format!("clone {id} {clone}"));
                 qm(node, &format!("set {clone} --cores 3 --memory 10240"));
-                node.behave(clone, |guest| {
-                    guest.statistics = Statistics::NewQemuNewKernel
-                });
+                node.behave(clone, |guest| guest.statistics = Statistics::NewQemuNewKernel);
             }
             for_each(node, "start {}", &[RESTING + 100, REDUCED + 100]);
             let daemon = start(node, CONFIG);
@@ -112,10 +101,7 @@ const EVENTS: [Event; 9] = [
         for_all(node, "stop {}");
         for (id, backup) in ALL.into_iter().zip(backups) {
             let _lock = node.lock_config(id);
-            node.write(
-                &file("pve1", id),
-                &backup.replace("vmgenid: 0", "vmgenid: 1"),
-            );
+            node.write(&file("pve1", id), &backup.replace("vmgenid: 0", "vmgenid: 1"));
         }
         restart(node, "start {}");
         daemon
@@ -200,8 +186,7 @@ fn move_away(node: &Node, daemon: Daemon) -> Daemon {
 
 /// Waits until the ranges of all guests follow a configured size of `mib`.
 fn await_size(daemon: &Daemon, mib: u64) {
-    ALL.into_iter()
-        .for_each(|id| await_size_of(daemon, id, mib));
+    ALL.into_iter().for_each(|id| await_size_of(daemon, id, mib));
 }
 
 fn await_size_of(daemon: &Daemon, id: u32, mib: u64) {
@@ -213,9 +198,7 @@ fn await_size_of(daemon: &Daemon, id: u32, mib: u64) {
 }
 
 fn load(node: &Node, id: u32, cores: f64, mib: f64) {
-    node.set_load(id, |load| {
-        (load.cpu, load.memory_mib) = (cores.into(), mib.into())
-    });
+    node.set_load(id, |load| (load.cpu, load.memory_mib) = (cores.into(), mib.into()));
 }
 
 fn has(node: &Node, id: u32, (cores, mib): Size) -> bool {
@@ -248,16 +231,9 @@ fn scaled_node() -> (Node, Daemon) {
         Vm::stock(id)
             .memory(ORIGINAL.1)
             .uses_memory(300.0)
-            .tags(if id == REDUCED {
-                "autoscale-shrinking"
-            } else {
-                "autoscale"
-            })
+            .tags(if id == REDUCED { "autoscale-shrinking" } else { "autoscale" })
             .set("meta", format!("creation-qemu=9.2.0,ctime=1760000{id}"))
-            .set(
-                "smbios1",
-                format!("uuid=00000000-0000-4000-8000-000000000{id}"),
-            )
+            .set("smbios1", format!("uuid=00000000-0000-4000-8000-000000000{id}"))
             .set("vmgenid", format!("00000000-0000-4000-8000-100000000{id}"))
             .guest(|guest| guest.statistics = Statistics::NewQemuNewKernel)
             .stopped()
@@ -266,9 +242,7 @@ fn scaled_node() -> (Node, Daemon) {
         |scenario| {
             (scenario.node.cpus, scenario.node.memory_mib) = (128, 256 * 1024);
             (scenario.node.update_ms, scenario.node.cluster) = (250, Some("lab".to_owned()));
-            scenario
-                .others
-                .insert("pve2".to_owned(), OtherSpec::default());
+            scenario.others.insert("pve2".to_owned(), OtherSpec::default());
         },
         ALL.map(vm),
     );
@@ -307,17 +281,14 @@ fn check(event: &Event) {
     let guests = ALL.map(|id| id + event.offset);
     await_boots(&node, &guests);
     for id in &guests[..2] {
-        eventually(
-            &format!("{name}: VM {id} has its size without a load"),
-            || has(&node, *id, event.size),
-        );
+        eventually(&format!("{name}: VM {id} has its size without a load"), || {
+            has(&node, *id, event.size)
+        });
     }
     match event.warning {
         Some(warning) => {
             grow(&node, name, &guests, event.size);
-            guests
-                .into_iter()
-                .for_each(|id| await_line(&daemon, id, warning));
+            guests.into_iter().for_each(|id| await_line(&daemon, id, warning));
         }
         None => {
             grow(&node, name, &guests, (2 * cores, 2 * mib));
@@ -331,13 +302,10 @@ fn check(event: &Event) {
                 format!("reach the {} GiB that", 2 * mib / 1024),
                 format!("reach the {} cores that", 2 * cores),
             );
-            eventually(
-                &format!("{name}: the limits of VM {id} follow its size"),
-                || {
-                    let lines = lines(&daemon, id);
-                    lines.contains(&memory) && lines.contains(&cpu)
-                },
-            );
+            eventually(&format!("{name}: the limits of VM {id} follow its size"), || {
+                let lines = lines(&daemon, id);
+                lines.contains(&memory) && lines.contains(&cpu)
+            });
         }
     }
 }

@@ -59,10 +59,7 @@ proxmox_hosts: [{name: pve1, host: pve1.example, ssh_user: root}]
 virtual_machines: [{vm_id: 101, proxmox_host: pve1, scaling_enabled: true, cpu_scaling: true, ram_scaling: true}]
 ",
     );
-    let imported = run(
-        &node,
-        &format!("import-config {}", node.path("old.yaml").display()),
-    );
+    let imported = run(&node, &format!("import-config {}", node.path("old.yaml").display()));
     let _daemon = watch(&node, &imported.succeeded().stdout);
     gets_vcpus(&node, 101, 6);
 }
@@ -80,12 +77,7 @@ fn a_database_and_a_vm_with_passthrough_get_all_vcpus() {
 /// memory in this many seconds.
 fn build(node: &Node, daemon: &Daemon, over_s: f64) {
     let with_compilers = |vcpus: u32| 900.0 + 850.0 * f64::from(vcpus);
-    let ramp = Ramp {
-        from: 900.0,
-        to: with_compilers(2),
-        over_s,
-        after_s: 0.0,
-    };
+    let ramp = Ramp { from: 900.0, to: with_compilers(2), over_s, after_s: 0.0 };
     node.set_load(101, |load| {
         load.cpu = 12.0.into();
         load.memory_mib = Curve::Ramp(ramp);
@@ -122,8 +114,5 @@ fn a_build_that_lacks_memory_for_more_vcpus_is_starved_and_gets_the_step_that_he
     daemon.says("WARN VM 101 (vm101): is starved: it uses all of its CPU, but the memory that came with its load");
     assert!(daemon.log().contains(step), "{}", daemon.log());
     let doctor = run(&node, "doctor 101");
-    assert!(
-        doctor.code == Some(3) && doctor.stdout.contains(step),
-        "{doctor:?}"
-    );
+    assert!(doctor.code == Some(3) && doctor.stdout.contains(step), "{doctor:?}");
 }

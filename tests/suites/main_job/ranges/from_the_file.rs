@@ -24,12 +24,7 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
     daemon.says("INFO VM 101: memory can reach the 16 GiB that you allow.");
     // The device and the slots take a little.
     assert!(node.vm(101).available_mib >= available - 100.0);
-    assert_eq!(
-        daemon.log().matches(" VM 101").count(),
-        4,
-        "{}",
-        daemon.log()
-    );
+    assert_eq!(daemon.log().matches(" VM 101").count(), 4, "{}", daemon.log());
     let explained = run(&node, "explain 101").stdout;
     assert!(explained.contains("its configured 2 GiB"), "{explained}");
 
@@ -44,15 +39,10 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
 
     node.set_load(101, |load| load.memory_mib = 200.0.into());
     daemon.eventually("the need falls", |state| {
-        state["vms"][0]["memory"]["need"]
-            .as_f64()
-            .is_some_and(|need| need < 1000.0)
+        state["vms"][0]["memory"]["need"].as_f64().is_some_and(|need| need < 1000.0)
     });
     let text = run(&node, "release 101 --undo-prepare").succeeded().stdout;
-    assert!(
-        text.contains("qm reboot 101") && !text.contains("tmpfs"),
-        "{text}"
-    );
+    assert!(text.contains("qm reboot 101") && !text.contains("tmpfs"), "{text}");
     qm(&node, "reboot 101");
     assert_eq!(node.conf(101), original);
 
@@ -79,12 +69,7 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
         await_line(&daemon, id, "no longer prepared");
     }
     daemon.await_decisions(3);
-    assert_eq!(
-        daemon.log().matches("no longer prepared").count(),
-        2,
-        "{}",
-        daemon.log()
-    );
+    assert_eq!(daemon.log().matches("no longer prepared").count(), 2, "{}", daemon.log());
 
     assert_eq!(preparations(&daemon), 2);
 
@@ -106,10 +91,8 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
 
 #[test]
 fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
-    let node = Node::shaped(
-        |scenario| scenario.node.cluster = Some("lab".to_owned()),
-        [Vm::stock(101)],
-    );
+    let node =
+        Node::shaped(|scenario| scenario.node.cluster = Some("lab".to_owned()), [Vm::stock(101)]);
     let daemon = start(&node, &format!("{FILE}    mode: recommend\n"));
     let stays_unprepared = || {
         daemon.await_decisions(3);
@@ -135,11 +118,7 @@ fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
 
     node.control(&Command::Quorum { quorate: true });
     await_line(&daemon, 101, "qm reboot 101");
-    assert!(
-        !daemon.log().contains("is not prepared"),
-        "{}",
-        daemon.log()
-    );
+    assert!(!daemon.log().contains("is not prepared"), "{}", daemon.log());
 }
 
 #[test]
@@ -147,20 +126,10 @@ fn only_a_limit_of_root_causes_a_preparation() {
     let node = large_node([101, 102].map(|id| Vm::stock(id).tags("autoscale")));
     for (id, by) in [(101, "alice@pve"), (102, "root@pam")] {
         let limits = serde_json::json!({"limits": {"cpu": {"max": 6, "by": by}}});
-        node.write(
-            &format!("etc/pve/vm-autoscale/users/{id}.json"),
-            &limits.to_string(),
-        );
+        node.write(&format!("etc/pve/vm-autoscale/users/{id}.json"), &limits.to_string());
     }
-    let daemon = start(
-        &node,
-        "profiles: {default: {prepare: true, allow: {cpu: {max: 1..8}}}}",
-    );
-    await_line(
-        &daemon,
-        102,
-        "2 of the 6 cores that you allow. Run `qm reboot 102`",
-    );
+    let daemon = start(&node, "profiles: {default: {prepare: true, allow: {cpu: {max: 1..8}}}}");
+    await_line(&daemon, 102, "2 of the 6 cores that you allow. Run `qm reboot 102`");
     await_line(
         &daemon,
         101,
@@ -176,11 +145,7 @@ fn a_further_preparation_does_not_repeat_the_notes_of_the_first() {
         format!("select: {{vms: [101]}}\nvms: {{101: {{prepare: true, cpu: {{max: {max}}}}}}}")
     };
     let daemon = start(&node, &file(4));
-    await_line(
-        &daemon,
-        101,
-        "of the 4 cores that you allow. Run `qm reboot 101`",
-    );
+    await_line(&daemon, 101, "of the 4 cores that you allow. Run `qm reboot 101`");
     reload(&node, &daemon, &file(24));
     daemon.says("of the 24 cores that you allow. Run `qm reboot 101`");
     let log = daemon.log();
@@ -225,17 +190,13 @@ fn a_power_cycle_that_would_leave_a_grown_vm_below_its_need_has_a_warning() {
     });
     eventually("the guest needs more than its size", || {
         let vm = node.vm(101);
-        node.set_load(101, |load| {
-            load.memory_mib = (vm.total_mib - 300.0).min(3000.0).into()
-        });
+        node.set_load(101, |load| load.memory_mib = (vm.total_mib - 300.0).min(3000.0).into());
         vm.total_mib > 3300.0
     });
     qm(&node, "set 101 --memory 2048 --balloon 0");
     for command in ["status", "doctor 101"] {
         eventually(&format!("{command} has the warning"), || {
-            run(&node, command)
-                .stdout
-                .contains("and has only 2 GiB after its next power cycle")
+            run(&node, command).stdout.contains("and has only 2 GiB after its next power cycle")
         });
     }
 }

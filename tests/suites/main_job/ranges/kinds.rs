@@ -26,9 +26,7 @@ const KINDS: [Kind; 9] = [
     (106, 2048, 8192, |vm| vm.without("ostype")),
     (WINDOWS, 4096, 8192, |vm| vm.set("ostype", "win11")),
     (TEMPLATE, 2048, 8192, |vm| {
-        vm.set("template", 1)
-            .set("meta", "creation-qemu=9.2.0,ctime=1760000000")
-            .stopped()
+        vm.set("template", 1).set("meta", "creation-qemu=9.2.0,ctime=1760000000").stopped()
     }),
     (CONTAINER, 2048, CONTAINER_MAX, |vm| vm),
 ];
@@ -134,11 +132,7 @@ fn load(node: &Node, id: u32, cores: f64, mib: f64) {
         load.cpu = cores.into();
         load.memory_mib = mib.into();
     };
-    if id == CONTAINER {
-        node.load_ct(id, set)
-    } else {
-        node.set_load(id, set)
-    }
+    if id == CONTAINER { node.load_ct(id, set) } else { node.set_load(id, set) }
 }
 
 fn scale_all_kinds(way: Way) {
@@ -150,10 +144,7 @@ fn scale_all_kinds(way: Way) {
             scenario.node.cpus = 128;
             scenario.node.memory_mib = 256 * 1024;
             scenario.node.update_ms = 250;
-            Ct::new(CONTAINER)
-                .without("tags")
-                .load(|load| load.files_mib = 0.0)
-                .on(scenario);
+            Ct::new(CONTAINER).without("tags").load(|load| load.files_mib = 0.0).on(scenario);
         },
         vms.map(|(id, size, _, adapt)| adapt(stock(*id).memory(*size).uses_memory(100.0))),
     );
@@ -172,9 +163,7 @@ fn scale_all_kinds(way: Way) {
     }
     await_line(&daemon, TEMPLATE, "memory can reach the 8 GiB");
     qm(&node, &format!("clone {TEMPLATE} {CLONE}"));
-    node.behave(CLONE, |guest| {
-        guest.statistics = Statistics::NewQemuNewKernel
-    });
+    node.behave(CLONE, |guest| guest.statistics = Statistics::NewQemuNewKernel);
     qm(&node, &format!("start {CLONE}"));
 
     let guests = KINDS.map(|(id, size, max, _)| match id {
@@ -193,9 +182,7 @@ fn scale_all_kinds(way: Way) {
             *id,
             &format!("CPU can reach the {} cores that you allow.", max_cpu(*id)),
         );
-        eventually(&format!("{way:?}: guest {id} boots with its size"), || {
-            is_back(guest)
-        });
+        eventually(&format!("{way:?}: guest {id} boots with its size"), || is_back(guest));
     }
 
     // The programs fill each guest as soon as it has grown. They wait for the cores, which would not grow into a full memory.
@@ -204,12 +191,7 @@ fn scale_all_kinds(way: Way) {
         growing.retain(|(id, _, max)| {
             let got = got(&node, *id);
             let lacks_cores = got.cores < max_cpu(*id).into();
-            load(
-                &node,
-                *id,
-                12.0,
-                if lacks_cores { 100.0 } else { got.usable },
-            );
+            load(&node, *id, 12.0, if lacks_cores { 100.0 } else { got.usable });
             lacks_cores || got.memory < *max
         });
         growing.is_empty()
@@ -230,15 +212,8 @@ fn scale_all_kinds(way: Way) {
     }
     reload(&node, &daemon, &(file + NO_WAITING));
     for guest @ (id, ..) in &guests {
-        eventually(&format!("{way:?}: guest {id} comes back"), || {
-            is_back(guest)
-        });
-        assert_eq!(
-            got(&node, *id).kills,
-            0,
-            "{way:?}: {id}: {}",
-            lines(&daemon, *id)
-        );
+        eventually(&format!("{way:?}: guest {id} comes back"), || is_back(guest));
+        assert_eq!(got(&node, *id).kills, 0, "{way:?}: {id}: {}", lines(&daemon, *id));
     }
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 }

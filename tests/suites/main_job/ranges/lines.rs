@@ -8,10 +8,7 @@ use crate::support::{Node, Vm, eventually};
 
 #[test]
 fn each_screen_and_the_journal_have_the_same_line() {
-    let node = Node::shaped(
-        |scenario| Ct::new(200).on(scenario),
-        [Vm::stock(101), Vm::stock(102)],
-    );
+    let node = Node::shaped(|scenario| Ct::new(200).on(scenario), [Vm::stock(101), Vm::stock(102)]);
     let daemon = start(
         &node,
         "select: {vms: [102]}\nvms:\n  101: {cpu: {min: 2, max: 8}}\n  102: {memory: {max: 8GB}}\n  200: {cpu: {max: 4}}\n",
@@ -21,23 +18,14 @@ fn each_screen_and_the_journal_have_the_same_line() {
             102,
             "memory can reach 4 of the 8 GiB that you allow. Set `prepare: true` for it, then power-cycle the VM",
         ),
-        (
-            200,
-            "CPU can reach 2 of the 4 cores that you allow. Set `prepare: true`",
-        ),
+        (200, "CPU can reach 2 of the 4 cores that you allow. Set `prepare: true`"),
     ] {
         await_line(&daemon, id, line);
-        for (command, code) in [
-            ("manage ID", 0),
-            ("status", 0),
-            ("doctor ID", 3),
-            ("check-config --vm ID", 0),
-        ] {
+        for (command, code) in
+            [("manage ID", 0), ("status", 0), ("doctor ID", 3), ("check-config --vm ID", 0)]
+        {
             let shown = run(&node, &command.replace("ID", &id.to_string()));
-            assert!(
-                shown.stdout.contains(line) && shown.code == Some(code),
-                "{shown:?}"
-            );
+            assert!(shown.stdout.contains(line) && shown.code == Some(code), "{shown:?}");
         }
         daemon.await_decisions(3);
         assert_eq!(daemon.log().matches(line).count(), 1, "{}", daemon.log());
@@ -57,16 +45,10 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         vm(105).balloon(4096).set("shares", 0),
         vm(106),
     ]);
-    let daemon = start(
-        &node,
-        "vms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}",
-    );
-    for line in [
-        "101 --max-memory 12G",
-        "101 103 --max-memory 16G",
-        "102 --max-memory 200%",
-        "105 106",
-    ] {
+    let daemon = start(&node, "vms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}");
+    for line in
+        ["101 --max-memory 12G", "101 103 --max-memory 16G", "102 --max-memory 200%", "105 106"]
+    {
         run(&node, &format!("manage {line} --prepare")).succeeded();
         daemon.await_decisions(3);
     }
@@ -74,12 +56,8 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         qm(&node, &format!("reboot {id}"));
     }
     // The admin has written the balloons of 103 and 105.
-    for (place, min, max) in [
-        (0, 2048, 16384),
-        (1, 2048, 16384),
-        (2, 3072, 16384),
-        (3, 4096, 8192),
-    ] {
+    for (place, min, max) in [(0, 2048, 16384), (1, 2048, 16384), (2, 3072, 16384), (3, 4096, 8192)]
+    {
         daemon.eventually(&format!("guest {place} has {min} to {max} MiB"), |state| {
             let memory = &state["vms"][place]["memory"];
             memory["min"] == f64::from(min) && memory["max"] == f64::from(max)
@@ -90,14 +68,8 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
     });
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 
-    let undone = run(&node, "release 101-102 --undo-prepare")
-        .succeeded()
-        .stdout;
-    assert_eq!(
-        undone.matches("gets back from before prepare").count(),
-        2,
-        "{undone}"
-    );
+    let undone = run(&node, "release 101-102 --undo-prepare").succeeded().stdout;
+    assert_eq!(undone.matches("gets back from before prepare").count(), 2, "{undone}");
 }
 
 #[test]
@@ -122,14 +94,9 @@ fn a_vm_grows_in_the_ceiling_that_the_journal_names() {
 
 #[test]
 fn the_advice_for_a_starved_vm_keeps_its_maximums() {
-    let node = large_node([Vm::stock(101)
-        .tags("autoscale")
-        .cpu(3.5)
-        .uses_memory(3700.0)]);
-    let _daemon = start(
-        &node,
-        "vms: {101: {cpu: {max: 8}, memory: {max: 16GiB, method: balloon}}}",
-    );
+    let node = large_node([Vm::stock(101).tags("autoscale").cpu(3.5).uses_memory(3700.0)]);
+    let _daemon =
+        start(&node, "vms: {101: {cpu: {max: 8}, memory: {max: 16GiB, method: balloon}}}");
     eventually("the report advises only the preparation", || {
         run(&node, "report 101 --output-format json").json()["guests"][0]["next"][0]["command"]
             == "vm-autoscale manage 101 --prepare"
@@ -145,16 +112,8 @@ fn a_maximum_below_the_size_gets_a_warning_and_below_the_need_a_question() {
         let mut keyboard = std::fs::File::from(terminal.master);
         writeln!(keyboard, "{answer}").unwrap();
         let mut process = node.agent_process(["manage", "101", "--max-memory", max]);
-        process
-            .stdin(terminal.slave.try_clone().unwrap())
-            .stderr(terminal.slave);
-        process
-            .stdout(std::process::Stdio::null())
-            .spawn()
-            .unwrap()
-            .wait()
-            .unwrap()
-            .success()
+        process.stdin(terminal.slave.try_clone().unwrap()).stderr(terminal.slave);
+        process.stdout(std::process::Stdio::null()).spawn().unwrap().wait().unwrap().success()
     };
     assert!(!at_terminal("8G", "") && !node.conf(101).contains("autoscale"));
     assert!(at_terminal("14G", "n") && at_terminal("8G", "y"));
@@ -182,21 +141,14 @@ fn a_reload_warns_of_limits_from_manage_that_override_the_file() {
     daemon.await_decisions(3);
     reload(&node, &daemon, &file.replace("150%", "120%"));
     daemon.says("VM 102 has limits from `manage` (cpu.max 400%, memory.max 200%), which override memory.max 120%");
-    assert_eq!(
-        daemon.log().matches("which override").count(),
-        2,
-        "{}",
-        daemon.log()
-    );
+    assert_eq!(daemon.log().matches("which override").count(), 2, "{}", daemon.log());
 }
 
 #[test]
 fn advice_names_only_the_steps_that_are_missing() {
     let node = large_node([Vm::stock(101).memory(4096).uses_memory(3500.0)]);
-    let daemon = start(
-        &node,
-        "{select: {vms: [101]}, vms: {101: {cpu: {max: 200%}, memory: {max: 200%}}}}",
-    );
+    let daemon =
+        start(&node, "{select: {vms: [101]}, vms: {101: {cpu: {max: 200%}, memory: {max: 200%}}}}");
     let acts_when = |text: &str| {
         daemon.eventually(text, |state| {
             (state["vms"][0]["memory"]["acts_when"].as_str()).is_some_and(|it| it.starts_with(text))
@@ -206,11 +158,7 @@ fn advice_names_only_the_steps_that_are_missing() {
 
     run(&node, "manage 101 --prepare");
     acts_when("a power cycle has applied");
-    assert!(
-        run(&node, "explain 101")
-            .stdout
-            .contains("acts when  a power cycle")
-    );
+    assert!(run(&node, "explain 101").stdout.contains("acts when  a power cycle"));
     let report = run(&node, "report 101 --output-format json").json();
     assert_eq!(report["guests"][0]["memory"]["ceiling_is_pending"], true);
     daemon.says("; waits for a power cycle (`qm reboot 101`)");
@@ -225,10 +173,8 @@ fn new_vms_with_a_ceiling_raise_no_warning_before_their_first_boot() {
         let vm = Vm::stock(id).tags("autoscale").memory(12_288).balloon(2048);
         vm.set("shares", 0).uses_memory(500.0).stopped()
     };
-    let node = Node::shaped(
-        |scenario| scenario.node.memory_mib = 32 * 1024,
-        [101, 102, 103].map(clone),
-    );
+    let node =
+        Node::shaped(|scenario| scenario.node.memory_mib = 32 * 1024, [101, 102, 103].map(clone));
     let daemon = start(&node, "");
     await_line(&daemon, 101, "no longer fits");
     for id in [101, 102, 103] {

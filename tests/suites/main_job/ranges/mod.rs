@@ -47,9 +47,7 @@ fn qm(node: &Node, line: &str) {
 fn start(node: &Node, config: &str) -> Daemon {
     node.write_config(config);
     let daemon = node.daemon();
-    daemon.eventually("the agent decides", |state| {
-        state["agent"]["pid"] == daemon.pid()
-    });
+    daemon.eventually("the agent decides", |state| state["agent"]["pid"] == daemon.pid());
     daemon
 }
 
@@ -61,22 +59,12 @@ fn reload(node: &Node, daemon: &Daemon, config: &str) {
 /// The lines about the ranges of `vm` in the agent's state.
 fn lines(daemon: &Daemon, vm: u32) -> String {
     let state = daemon.state().unwrap_or_default();
-    let guests = state["vms"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|guest| guest["vmid"] == vm);
-    let ranges = guests
-        .filter_map(|guest| guest["ranges"].as_array())
-        .flatten();
-    ranges
-        .map(|range| format!("{}\n", range["text"].as_str().unwrap()))
-        .collect()
+    let guests = state["vms"].as_array().into_iter().flatten().filter(|guest| guest["vmid"] == vm);
+    let ranges = guests.filter_map(|guest| guest["ranges"].as_array()).flatten();
+    ranges.map(|range| format!("{}\n", range["text"].as_str().unwrap())).collect()
 }
 
 #[track_caller]
 fn await_line(daemon: &Daemon, vm: u32, text: &str) {
-    eventually(&format!("guest {vm} has the line {text:?}"), || {
-        lines(daemon, vm).contains(text)
-    });
+    eventually(&format!("guest {vm} has the line {text:?}"), || lines(daemon, vm).contains(text));
 }

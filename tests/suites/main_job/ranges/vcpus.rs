@@ -6,13 +6,7 @@ use crate::support::{Vm, eventually};
 
 #[test]
 fn ignored_vcpus_are_taken_back_and_a_cpu_limit_helps() {
-    let with_hotplug = |id| {
-        Vm::stock(id)
-            .cores(8)
-            .vcpus(2)
-            .set("hotplug", "cpu")
-            .cpu(6.0)
-    };
+    let with_hotplug = |id| Vm::stock(id).cores(8).vcpus(2).set("hotplug", "cpu").cpu(6.0);
     let node = large_node([
         with_hotplug(101).without("agent"),
         with_hotplug(102),
@@ -41,20 +35,12 @@ fn ignored_vcpus_are_taken_back_and_a_cpu_limit_helps() {
         );
         eventually("the plug is taken back", || node.vm(id).vcpus == 2);
         let doctor = run(&node, &format!("doctor {id}"));
-        assert!(
-            doctor.code == Some(3) && doctor.stdout.contains("udev"),
-            "{doctor:?}"
-        );
+        assert!(doctor.code == Some(3) && doctor.stdout.contains("udev"), "{doctor:?}");
     }
 
-    let text = run(&node, "manage 101 --prepare --cpu-method cpulimit")
-        .succeeded()
-        .stdout;
+    let text = run(&node, "manage 101 --prepare --cpu-method cpulimit").succeeded().stdout;
     let command = "set 101 --cpulimit 2 --delete vcpus";
-    assert!(
-        text.contains("licences") && text.contains(command),
-        "{text}"
-    );
+    assert!(text.contains("licences") && text.contains(command), "{text}");
     qm(&node, command);
     qm(&node, "reboot 101");
     eventually("the guest uses more", || node.vm(101).cpu_used > 5.0);
@@ -73,9 +59,7 @@ vms: {101: {cpu: {min: 1, max: 4}}}
     let _daemon = start(&node, config);
     eventually("the guest shrinks", || node.vm(101).vcpus == 1);
     node.set_load(101, |load| load.cpu = 3.5.into());
-    eventually("the guest runs on its maximum", || {
-        node.vm(101).vcpus_online == 4
-    });
+    eventually("the guest runs on its maximum", || node.vm(101).vcpus_online == 4);
 }
 
 #[test]
@@ -85,9 +69,7 @@ fn a_vcpu_that_the_guests_admin_has_taken_offline_stays_offline() {
     node.control(&Command::TakeOffline { vm: 101, vcpu: 1 });
     let daemon = start(&node, "select: {vms: [101]}");
     qm(&node, "set 101 --vcpus 4");
-    eventually("the plugged vCPU is online", || {
-        node.vm(101).vcpus_online > 2
-    });
+    eventually("the plugged vCPU is online", || node.vm(101).vcpus_online > 2);
     assert_eq!(node.vm(101).vcpus_online, 3, "{}", daemon.log());
 }
 
@@ -136,21 +118,13 @@ fn a_release_warns_of_vcpus_that_it_may_not_bring_online() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn only_guests_that_bring_vcpus_back_go_below_their_configured_ones() {
-    let idle = |id| {
-        Vm::stock(id)
-            .cores(8)
-            .vcpus(4)
-            .set("hotplug", "cpu")
-            .cpu(0.05)
-    };
+    let idle = |id| Vm::stock(id).cores(8).vcpus(4).set("hotplug", "cpu").cpu(0.05);
     let node = large_node([
         idle(101).without("agent"),
         // The test needs one of the configured vCPUs of this guest.
         idle(102).without("agent").cores(4),
         idle(103),
-        idle(104)
-            .without("agent")
-            .guest(|guest| guest.onlines_vcpus = true),
+        idle(104).without("agent").guest(|guest| guest.onlines_vcpus = true),
     ]);
     let config = "\
 select: {vms: [101-104]}
@@ -162,20 +136,12 @@ profiles:
         eventually("the guest shrinks", || node.vm(id).vcpus == 1);
     }
     for (id, least) in [(101, 4), (102, 3)] {
-        await_line(
-            &daemon,
-            id,
-            "the guest leaves new vCPUs offline, so the agent takes none away",
-        );
+        await_line(&daemon, id, "the guest leaves new vCPUs offline, so the agent takes none away");
         assert_eq!(node.vm(id).vcpus_online, least, "{}", daemon.log());
     }
 
     node.set_load(103, |load| load.cpu = 4.0.into());
-    eventually("the guest agent brings the vCPUs back", || {
-        node.vm(103).vcpus_online >= 4
-    });
+    eventually("the guest agent brings the vCPUs back", || node.vm(103).vcpus_online >= 4);
     qm(&node, "shutdown 104");
-    eventually("the VM is to boot with its vCPUs", || {
-        node.conf(104).contains("vcpus: 4\n")
-    });
+    eventually("the VM is to boot with its vCPUs", || node.conf(104).contains("vcpus: 4\n"));
 }

@@ -117,8 +117,7 @@ fn after_a_reboot_of_the_node_its_vms_start_in_turn_with_the_sizes_of_their_file
     let locked = vm(102).set("lock", "backup");
     let pending = vm(101).section("[PENDING]\ncores: 8");
     let node = Node::with([pending, locked, vm(103).stopped()]);
-    node.monitor(101)
-        .get("balloon", json!({"value": 4096_u64 << 20}));
+    node.monitor(101).get("balloon", json!({"value": 4096_u64 << 20}));
     node.write("run/vm-autoscale/state.json", "{}");
     // The node loses its power a second time before a guest has started.
     node.power_cycle();
@@ -162,11 +161,8 @@ fn a_migration_shows_on_its_target_in_the_recorded_order() {
         let owner = list["ids"]["101"]["node"].as_str().unwrap();
         let config = node.read(&format!("etc/pve/nodes/{owner}/qemu-server/101.conf"));
         let lock = config.lines().find_map(|line| line.strip_prefix("lock: "));
-        let [pid, scope] = [
-            "run/qemu-server/101.pid",
-            "sys/fs/cgroup/qemu.slice/101.scope",
-        ]
-        .map(|path| u8::from(node.path(path).exists()));
+        let [pid, scope] = ["run/qemu-server/101.pid", "sys/fs/cgroup/qemu.slice/101.scope"]
+            .map(|path| u8::from(node.path(path).exists()));
         let lock = lock.unwrap_or("-");
         format!("vmlist={owner} lock={lock} pidfile={pid} scope={scope}")
     };
@@ -185,11 +181,8 @@ fn a_migration_shows_on_its_target_in_the_recorded_order() {
     std::fs::remove_file(node.path("hooked")).unwrap();
     eventually("QEMU runs", || look() == recorded[3]);
     // The stage between these two lasts only a second.
-    let [scope, pid] = [
-        "sys/fs/cgroup/qemu.slice/101.scope/cpu.max",
-        "run/qemu-server/101.pid",
-    ]
-    .map(|path| node.path(path).metadata().unwrap().modified().unwrap());
+    let [scope, pid] = ["sys/fs/cgroup/qemu.slice/101.scope/cpu.max", "run/qemu-server/101.pid"]
+        .map(|path| node.path(path).metadata().unwrap().modified().unwrap());
     assert!(pid.duration_since(scope).unwrap().as_millis() > 500);
     let status = node.monitor(101).get("query-status", json!({}));
     assert_eq!(status, json!({"status": "inmigrate", "running": false}));
@@ -211,16 +204,11 @@ fn a_failover_boots_the_vms_here_and_can_cost_an_old_one_its_life() {
     eventually("the largest VM is killed", || node.killed() == [101]);
     for vm in [201, 202] {
         node.await_boot(vm);
-        eventually("HA knows that it runs", || {
-            service(&node, vm)["running"] == 1
-        });
+        eventually("HA knows that it runs", || service(&node, vm)["running"] == 1);
         assert_eq!(service(&node, vm)["node"], "pve1");
         assert!(node.conf(vm).contains("memory: 8192"));
     }
-    assert!(
-        node.read("etc/pve/.members")
-            .contains(r#""id": 2, "online": 0"#)
-    );
+    assert!(node.read("etc/pve/.members").contains(r#""id": 2, "online": 0"#));
 }
 
 #[test]
@@ -233,11 +221,8 @@ fn the_monitor_moves_the_balloon_whatever_holds_the_configuration() {
     node.control(&Command::Quorum { quorate: false });
     let _lock = node.lock_config(101);
     for (asked, reached) in [(3000_u64, 3000), (9000, 4096)] {
-        node.monitor(101)
-            .get("balloon", json!({"value": asked << 20}));
-        eventually("the balloon follows", || {
-            node.vm(101).balloon_mib == reached
-        });
+        node.monitor(101).get("balloon", json!({"value": asked << 20}));
+        eventually("the balloon follows", || node.vm(101).balloon_mib == reached);
     }
     assert_eq!(node.conf(101), before);
 }
@@ -249,10 +234,7 @@ fn a_hookscript_runs_in_each_phase_and_refuses_only_a_start() {
     let volume = node.snippet("hook", script);
     node.qm(["set", "101", "--hookscript", &volume]).succeeded();
     let stop = node.qm(["stop", "101"]).succeeded().stdout;
-    assert!(
-        stop.starts_with("pre-stop status: running\nhookscript error"),
-        "{stop}"
-    );
+    assert!(stop.starts_with("pre-stop status: running\nhookscript error"), "{stop}");
     assert!(stop.contains("post-stop status: stopped\n"), "{stop}");
     let refused = node.qm(["start", "101"]);
     assert_eq!(refused.code, Some(255));
@@ -269,13 +251,10 @@ fn a_hookscript_runs_in_each_phase_and_refuses_only_a_start() {
     std::fs::remove_file(node.path("var/lib/vz/snippets/hook")).unwrap();
     node.power_cycle();
     node.start_all();
-    eventually(
-        "a missing script also refuses the start after a reboot",
-        || {
-            let failure = node.truth().node.failed_starts.remove(&101);
-            failure.is_some_and(|why| why.contains("script 'local:snippets/hook' does not exist"))
-        },
-    );
+    eventually("a missing script also refuses the start after a reboot", || {
+        let failure = node.truth().node.failed_starts.remove(&101);
+        failure.is_some_and(|why| why.contains("script 'local:snippets/hook' does not exist"))
+    });
 }
 
 #[test]

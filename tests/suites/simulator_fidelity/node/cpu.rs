@@ -31,28 +31,16 @@ fn kvm_counts_its_polling_in_the_threads_time_in_debugfs_and_in_qemus_answer() {
     let node = Node::with([Vm::new(101).cpu(0.03).load(|load| load.halt_polling = 0.77)]);
     let recording = crate::support::repository().join("tests/data/recordings/halt-polling.txt");
     let recording = std::fs::read_to_string(recording).unwrap();
-    let exchange: Vec<serde_json::Value> = recording
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect();
+    let exchange: Vec<serde_json::Value> =
+        recording.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let mut monitor = node.monitor(101);
     let pid = node.vm(101).pid;
     let thread = monitor.get("query-cpus-fast", json!({}))[0]["thread-id"].clone();
     let seconds = |file: &str| {
-        node.read(file)
-            .split_whitespace()
-            .next()
-            .unwrap()
-            .parse::<f64>()
-            .unwrap()
-            / 1e9
+        node.read(file).split_whitespace().next().unwrap().parse::<f64>().unwrap() / 1e9
     };
     let ran = || seconds(&format!("proc/{pid}/task/{thread}/schedstat"));
-    let polled = || {
-        seconds(&format!(
-            "sys/kernel/debug/kvm/{pid}-12/halt_poll_success_ns"
-        ))
-    };
+    let polled = || seconds(&format!("sys/kernel/debug/kvm/{pid}-12/halt_poll_success_ns"));
 
     let before = (ran(), polled());
     eventually("the thread has run", || ran() > before.0 + 3.0);
@@ -62,10 +50,7 @@ fn kvm_counts_its_polling_in_the_threads_time_in_debugfs_and_in_qemus_answer() {
     assert!(node.vm(101).cpu_used < 0.1);
 
     let mut answer = monitor.get("query-stats", exchange[0]["arguments"].clone());
-    assert!(
-        answer[0]["stats"][1]["value"].as_f64().unwrap() > 2e9,
-        "{answer}"
-    );
+    assert!(answer[0]["stats"][1]["value"].as_f64().unwrap() > 2e9, "{answer}");
     for counter in 0..2 {
         answer[0]["stats"][counter]["value"] =
             exchange[1]["return"][0]["stats"][counter]["value"].clone();
@@ -75,9 +60,7 @@ fn kvm_counts_its_polling_in_the_threads_time_in_debugfs_and_in_qemus_answer() {
 
 #[test]
 fn a_guest_that_ignores_a_plugged_vcpu_never_runs_its_thread() {
-    let vm = Vm::new(101)
-        .cpu(4.0)
-        .guest(|guest| guest.onlines_vcpus = false);
+    let vm = Vm::new(101).cpu(4.0).guest(|guest| guest.onlines_vcpus = false);
     let node = Node::with([vm]);
     let mut monitor = node.monitor(101);
     monitor.human("device_add kvm64-x86_64-cpu,id=cpu2,socket-id=0,core-id=1,thread-id=0");
@@ -119,14 +102,9 @@ fn cpu_stats<const N: usize>(node: &Node, vm: u32, keys: [&str; N]) -> [u64; N] 
 #[test]
 fn a_cpulimit_is_obeyed_and_throttling_is_counted() {
     let node = Node::with([Vm::new(101).vcpus(4).cpu(3.0)]);
-    eventually("the guest uses what it wants", || {
-        node.vm(101).cpu_used > 2.9
-    });
+    eventually("the guest uses what it wants", || node.vm(101).cpu_used > 2.9);
     assert_eq!(cpu_stat(&node, 101, "throttled_usec"), 0);
-    node.write(
-        "sys/fs/cgroup/qemu.slice/101.scope/cpu.max",
-        "150000 100000\n",
-    );
+    node.write("sys/fs/cgroup/qemu.slice/101.scope/cpu.max", "150000 100000\n");
     eventually("the guest is held at 1.5 cores", || {
         let vm = node.vm(101);
         vm.cpu_limit == Some(1.5) && vm.cpu_used < 1.5
@@ -142,14 +120,9 @@ fn a_cpulimit_is_obeyed_and_throttling_is_counted() {
 
 #[test]
 fn a_load_of_one_thread_fills_one_vcpu_only() {
-    let vm = Vm::new(101)
-        .vcpus(4)
-        .cpu(3.0)
-        .load(|load| load.threads = Some(1));
+    let vm = Vm::new(101).vcpus(4).cpu(3.0).load(|load| load.threads = Some(1));
     let node = Node::with([vm]);
-    eventually("a second of CPU was used", || {
-        cpu_stat(&node, 101, "usage_usec") > 1_000_000
-    });
+    eventually("a second of CPU was used", || cpu_stat(&node, 101, "usage_usec") > 1_000_000);
     let cpus = node.monitor(101).get("query-cpus-fast", json!({}));
     let ticks: Vec<u64> = cpus
         .as_array()

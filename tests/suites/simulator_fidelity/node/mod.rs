@@ -34,18 +34,11 @@ fn memory_grows_by_a_dimm_and_the_balloon_keeps_its_size() {
     let dimm = json!({"driver": "pc-dimm", "id": "dimm2", "memdev": "mem-dimm2", "node": 0});
     monitor.get("device_add", dimm);
     let devices = monitor.get("query-memory-devices", json!({}));
-    assert_eq!(
-        devices[2]["data"]["addr"],
-        4_294_967_296_u64 + 2 * 536_870_912
-    );
+    assert_eq!(devices[2]["data"]["addr"], 4_294_967_296_u64 + 2 * 536_870_912);
     assert_eq!(devices[2]["data"]["hotplugged"], true);
     eventually("the guest has more", || node.vm(101).total_mib > 1300.0);
     let vm = node.vm(101);
-    assert_eq!(
-        (vm.memory_mib, vm.balloon_mib),
-        (2560, 1536),
-        "actual rises by the DIMM"
-    );
+    assert_eq!((vm.memory_mib, vm.balloon_mib), (2560, 1536), "actual rises by the DIMM");
     monitor.human("device_del dimm2");
     eventually("the DIMM is gone", || node.vm(101).memory_mib == 2048);
     monitor.get("object-del", json!({"id": "mem-dimm2"}));
@@ -54,10 +47,7 @@ fn memory_grows_by_a_dimm_and_the_balloon_keeps_its_size() {
 
 #[test]
 fn a_guest_squeezed_below_its_working_set_loses_a_process() {
-    let vm = Vm::new(101)
-        .set("shares", 0)
-        .balloon(1024)
-        .uses_memory(600.0);
+    let vm = Vm::new(101).set("shares", 0).balloon(1024).uses_memory(600.0);
     let node = Node::with([vm]);
     assert_eq!(node.vm(101).oom_kills, 0);
     node.set_load(101, |load| load.memory_mib = 1500.0.into());
@@ -85,15 +75,10 @@ fn a_guest_with_swap_swaps_instead() {
 fn the_balloon_is_pvestatds_unless_shares_is_zero() {
     let often = |scenario: &mut support::scenario::Scenario| scenario.ballooning.every_s = 0.2;
     let node = Node::shaped(often, [Vm::new(101), Vm::new(102).set("shares", 0)]);
-    eventually("pvestatd has grown 101 to its memory", || {
-        node.vm(101).balloon_mib == 4096
-    });
+    eventually("pvestatd has grown 101 to its memory", || node.vm(101).balloon_mib == 4096);
     assert_eq!(node.vm(102).balloon_mib, 1024);
-    node.monitor(101)
-        .get("balloon", json!({"value": 2_147_483_648_u64}));
-    eventually("what another asked for is undone", || {
-        node.vm(101).balloon_mib == 4096
-    });
+    node.monitor(101).get("balloon", json!({"value": 2_147_483_648_u64}));
+    eventually("what another asked for is undone", || node.vm(101).balloon_mib == 4096);
 }
 
 #[test]
@@ -208,15 +193,9 @@ fn without_quorum_a_command_fails_before_it_touches_qemu() {
 fn a_command_that_cannot_be_carried_out_is_set_aside_with_the_reason() {
     let node = Node::with([Vm::new(101)]);
     let control = "var/lib/pve-sim/control";
-    node.write(
-        &format!("{control}/a.json"),
-        r#"{"do": "pause", "vm": 999}"#,
-    );
+    node.write(&format!("{control}/a.json"), r#"{"do": "pause", "vm": 999}"#);
     node.write(&format!("{control}/b.json"), r#"{"do": "dance"}"#);
-    for (name, reason) in [
-        ("a", "VM 999 not running"),
-        ("b", "unknown variant `dance`"),
-    ] {
+    for (name, reason) in [("a", "VM 999 not running"), ("b", "unknown variant `dance`")] {
         let rejected = format!("{control}/{name}.rejected");
         eventually("the file is set aside", || node.path(&rejected).exists());
         assert!(node.read(&rejected).contains(reason), "{name}");

@@ -6,11 +6,7 @@ use support::container::Ct;
 /// The rise of the counter `name` during a recording.
 fn rise(recording: &str, name: &str) -> f64 {
     let mut rows = recording.lines().map(|line| line.split(','));
-    let at = rows
-        .next()
-        .unwrap()
-        .position(|title| title == name)
-        .unwrap();
+    let at = rows.next().unwrap().position(|title| title == name).unwrap();
     let values = Vec::from_iter(rows.map(|mut row| row.nth(at).unwrap().parse::<f64>().unwrap()));
     values[values.len() - 1] - values[0]
 }
@@ -36,9 +32,7 @@ fn a_container_that_stalls_at_its_limit_shows_in_the_pressure_of_a_node_with_fre
     assert_eq!(stalled_us(&node, "proc/pressure/memory"), 0.0);
     // Between `memory.high` and `memory.max`.
     node.load_ct(200, |load| load.memory_mib = 379.0.into());
-    eventually("the container stalls", || {
-        stalled_us(&node, OF_CONTAINER) > 500_000.0
-    });
+    eventually("the container stalls", || stalled_us(&node, OF_CONTAINER) > 500_000.0);
     let truth = node.truth_now();
     assert!(truth.node.memory_available_mib > truth.node.memory_mib / 2);
     node.load_ct(200, |load| load.memory_mib = 100.0.into());

@@ -23,10 +23,7 @@ fn shape(value: &Value) -> Value {
             shapes.dedup();
             Value::Array(shapes)
         }
-        Value::Object(map) => map
-            .iter()
-            .map(|(key, value)| (key.clone(), shape(value)))
-            .collect(),
+        Value::Object(map) => map.iter().map(|(key, value)| (key.clone(), shape(value))).collect(),
     }
 }
 
@@ -54,9 +51,8 @@ fn qmp_answers_have_the_recorded_shapes() {
         ("query-memory-size-summary", json!({})),
         ("query-version", json!({})),
     ];
-    let recorded = recording(include_str!(
-        "../../../data/recordings/qmp-balloon-and-guest-stats.json"
-    ));
+    let recorded =
+        recording(include_str!("../../../data/recordings/qmp-balloon-and-guest-stats.json"));
     assert_eq!(recorded.len(), asked.len());
     for ((command, arguments), expected) in asked.into_iter().zip(recorded) {
         let reply = monitor.ask(command, arguments).unwrap();
@@ -66,39 +62,23 @@ fn qmp_answers_have_the_recorded_shapes() {
 
 #[test]
 fn a_vm_without_a_balloon_answers_as_recorded() {
-    let vm = Vm::new(102)
-        .without_hotplug()
-        .cores(2)
-        .memory(1024)
-        .balloon(0)
-        .set("kvm", 0);
+    let vm = Vm::new(102).without_hotplug().cores(2).memory(1024).balloon(0).set("kvm", 0);
     let node = Node::with([vm]);
     let mut monitor = node.monitor(102);
-    let recorded = recording(include_str!(
-        "../../../data/recordings/qmp-no-balloon-device.json"
-    ));
+    let recorded = recording(include_str!("../../../data/recordings/qmp-no-balloon-device.json"));
     let replies = [
         monitor.ask("query-balloon", json!({})).unwrap(),
         monitor.ask("qom-get", guest_stats()).unwrap(),
     ];
-    assert_eq!(
-        replies[..],
-        recorded[..2],
-        "errors are the same to the letter"
-    );
+    assert_eq!(replies[..], recorded[..2], "errors are the same to the letter");
     let cpus = monitor.ask("query-cpus-fast", json!({})).unwrap();
     assert_eq!(shape(&cpus), shape(&recorded[2]));
     let paths = |reply: &Value| {
         let cpus = reply["return"].as_array().unwrap().clone();
-        cpus.iter()
-            .map(|cpu| cpu["qom-path"].clone())
-            .collect::<Vec<_>>()
+        cpus.iter().map(|cpu| cpu["qom-path"].clone()).collect::<Vec<_>>()
     };
     assert_eq!(paths(&cpus), paths(&recorded[2]));
-    assert_eq!(
-        monitor.ask("query-memory-devices", json!({})).unwrap(),
-        recorded[3]
-    );
+    assert_eq!(monitor.ask("query-memory-devices", json!({})).unwrap(), recorded[3]);
 }
 
 #[test]

@@ -37,12 +37,7 @@ pub(crate) fn differences(recording: &Recording) -> Vec<String> {
     let testbed = Testbed::set(recording);
     if let (Some(vmid), Some(expected)) = (recording.vmid(), &recording.qemu_before) {
         let mut before = Vec::new();
-        qemu_differences(
-            &mut before,
-            expected,
-            &qemu_state(&testbed.node, vmid),
-            false,
-        );
+        qemu_differences(&mut before, expected, &qemu_state(&testbed.node, vmid), false);
         if !before.is_empty() {
             return before;
         }
@@ -56,10 +51,8 @@ pub(crate) fn differences(recording: &Recording) -> Vec<String> {
     let config = std::fs::read_to_string(testbed.node.path(&path)).ok();
     differ(&mut found, "config after", &recording.config_after, &config);
     if let Some(expected) = &recording.qemu_after {
-        let pvestatd_grows = !recording
-            .config_after
-            .as_ref()
-            .is_some_and(|text| text.contains("\nshares: 0\n"));
+        let pvestatd_grows =
+            !recording.config_after.as_ref().is_some_and(|text| text.contains("\nshares: 0\n"));
         let until = Instant::now() + GUEST_PATIENCE;
         loop {
             let state = qemu_state(&testbed.node, vmid);
@@ -78,31 +71,17 @@ pub(crate) fn differences(recording: &Recording) -> Vec<String> {
 fn run(node: &Node, recording: &Recording) -> Run {
     let mut words: Vec<String> = recording.command[1..].to_vec();
     if recording.name.starts_with("32b-") {
-        let asked = node.pvesh([
-            "get",
-            "/nodes/vm/qemu/101/config",
-            "--output-format",
-            "json",
-        ]);
+        let asked = node.pvesh(["get", "/nodes/vm/qemu/101/config", "--output-format", "json"]);
         *words.last_mut().unwrap() = asked.json()["digest"].as_str().unwrap().to_owned();
     }
-    if recording.command[0] == "pvesh" {
-        node.pvesh(words)
-    } else {
-        node.qm(words)
-    }
+    if recording.command[0] == "pvesh" { node.pvesh(words) } else { node.qm(words) }
 }
 
 /// Exit code, stdout and stderr.
 pub(crate) fn output_differences(recording: &Recording, run: &Run) -> Vec<String> {
     let mut found = Vec::new();
     differ(&mut found, "exit code", &Some(recording.code), &run.code);
-    differ(
-        &mut found,
-        "stderr",
-        &normal(&recording.stderr),
-        &normal(&run.stderr),
-    );
+    differ(&mut found, "stderr", &normal(&recording.stderr), &normal(&run.stderr));
     match (
         serde_json::from_str::<Value>(&recording.stdout),
         serde_json::from_str::<Value>(&run.stdout),
@@ -110,12 +89,7 @@ pub(crate) fn output_differences(recording: &Recording, run: &Run) -> Vec<String
         (Ok(expected), Ok(actual)) => {
             differ(&mut found, "stdout", &shape(&expected), &shape(&actual))
         }
-        _ => differ(
-            &mut found,
-            "stdout",
-            &normal(&recording.stdout),
-            &normal(&run.stdout),
-        ),
+        _ => differ(&mut found, "stdout", &normal(&recording.stdout), &normal(&run.stdout)),
     }
     found
 }
@@ -128,9 +102,7 @@ pub(crate) fn differ<T: PartialEq + std::fmt::Debug>(
     actual: &T,
 ) {
     if expected != actual {
-        found.push(format!(
-            "{what}:\n    recorded  {expected:?}\n    simulated {actual:?}"
-        ));
+        found.push(format!("{what}:\n    recorded  {expected:?}\n    simulated {actual:?}"));
     }
 }
 
@@ -173,14 +145,9 @@ pub(crate) fn normal(text: &str) -> String {
 }
 
 fn numbers(fields: &[&str]) -> &'static str {
-    let hexadecimal = fields
-        .iter()
-        .all(|field| field.len() == 8 && u64::from_str_radix(field, 16).is_ok());
-    if hexadecimal {
-        "with 8 digits each"
-    } else {
-        "malformed"
-    }
+    let hexadecimal =
+        fields.iter().all(|field| field.len() == 8 && u64::from_str_radix(field, 16).is_ok());
+    if hexadecimal { "with 8 digits each" } else { "malformed" }
 }
 
 /// The kind of each value, and the value where it must be the same everywhere. Lists of VMs are sorted.
@@ -227,18 +194,8 @@ fn qemu_differences(
         differ(found, part, &expected[part], &actual[part]);
     }
     let (expected, actual) = (&expected["query-balloon"], &actual["query-balloon"]);
-    differ(
-        found,
-        "balloon error",
-        &expected.get("error"),
-        &actual.get("error"),
-    );
-    differ(
-        found,
-        "balloon's maximum",
-        &expected["max_mem"],
-        &actual["max_mem"],
-    );
+    differ(found, "balloon error", &expected.get("error"), &actual.get("error"));
+    differ(found, "balloon's maximum", &expected["max_mem"], &actual["max_mem"]);
     let (wanted, had) = (expected["actual"].as_u64(), actual["actual"].as_u64());
     if wanted != had && !(pvestatd_grows && wanted > had) {
         differ(found, "balloon", &wanted, &had);

@@ -77,9 +77,8 @@ fn words(line: &str) -> Vec<String> {
 fn the_commands_of_the_agent_write_the_recorded_files() {
     let recorded = with_the_agent("pct-commands-of-the-agent");
     let commands = recorded.lines().filter(|line| line.starts_with("pct set"));
-    let commands: Vec<_> = commands
-        .map(|line| words(line.strip_suffix(" => exit 0").unwrap()))
-        .collect();
+    let commands: Vec<_> =
+        commands.map(|line| words(line.strip_suffix(" => exit 0").unwrap())).collect();
     let node = node();
     set_notes(&node, NOTES);
     // The first command was undone, and after the tenth an admin changed the container in between.

@@ -4,11 +4,7 @@
 //! `tests/data/recordings/README.md` says what was recorded and how. A table of what was compared and what was not is
 //! printed at the end; [`LEFT_OUT`] holds the reasons, and no file may be in neither list.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "what fails here fails the test"
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "what fails here fails the test")]
 
 mod compare;
 mod containers;
@@ -28,52 +24,22 @@ use recording::Recording;
 
 /// Files that no test compares, by the beginning of their name, each with the reason.
 const LEFT_OUT: &[(&str, &str)] = &[
-    (
-        "ha-failovers",
-        "HA placements: the tests of the failover compare them",
-    ),
-    (
-        "halt-polling",
-        "counters: a test of the node's CPU compares them",
-    ),
+    ("ha-failovers", "HA placements: the tests of the failover compare them"),
+    ("halt-polling", "counters: a test of the node's CPU compares them"),
     ("15-guest-dmesg-oom", "what a real guest's kernel wrote"),
     ("30-rrd", "/etc/pve: the node process, not the commands"),
     ("33d-tasks", "task lists: nothing here reads or writes them"),
-    (
-        "40-qmp-socket-dead-rrd",
-        "/etc/pve: the node process, not the commands",
-    ),
+    ("40-qmp-socket-dead-rrd", "/etc/pve: the node process, not the commands"),
     ("50-vmlist", "/etc/pve: the node process, not the commands"),
-    (
-        "51-move-config",
-        "/etc/pve: the node process, not the commands",
-    ),
+    ("51-move-config", "/etc/pve: the node process, not the commands"),
     ("52-ha-status-none", "ha-manager: nothing here runs it"),
-    (
-        "60-noquorum-fs",
-        "/etc/pve: the node process, not the commands",
-    ),
-    (
-        "60-noquorum-members",
-        "/etc/pve: the node process, not the commands",
-    ),
-    (
-        "60-noquorum-rrd",
-        "/etc/pve: the node process, not the commands",
-    ),
+    ("60-noquorum-fs", "/etc/pve: the node process, not the commands"),
+    ("60-noquorum-members", "/etc/pve: the node process, not the commands"),
+    ("60-noquorum-rrd", "/etc/pve: the node process, not the commands"),
     ("README.md", "says what the others are"),
-    (
-        "savevm",
-        "saves of a grown VM: tests/suites/simulator_fidelity/node compares them",
-    ),
-    (
-        "auth/",
-        "answers of pvedaemon: crates/api/src/access/tests.rs reads them",
-    ),
-    (
-        "backup/",
-        "QEMU during a backup: tests/suites/simulator_fidelity/node compares it",
-    ),
+    ("savevm", "saves of a grown VM: tests/suites/simulator_fidelity/node compares them"),
+    ("auth/", "answers of pvedaemon: crates/api/src/access/tests.rs reads them"),
+    ("backup/", "QEMU during a backup: tests/suites/simulator_fidelity/node compares it"),
     (
         "bad-days/",
         "boots, HA and migrations: tests/models/simulated_node and tests/suites/simulator_fidelity/node compare them",
@@ -82,33 +48,15 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "containers/",
         "control groups: tests/models/simulated_node and tests/suites/simulator_fidelity/node compare them",
     ),
-    (
-        "copies/",
-        "clones and restored VMs: tests/suites/end_to_end/hand/copies.rs starts them",
-    ),
+    ("copies/", "clones and restored VMs: tests/suites/end_to_end/hand/copies.rs starts them"),
     ("pmxcfs-", "/etc/pve: the node process, not the commands"),
     ("qmp-", "QEMU: the node process, not the commands"),
-    (
-        "samples-base/cluster-options",
-        "an API path that nothing here asks",
-    ),
-    (
-        "samples-base/cluster-tasks",
-        "task lists: nothing here reads or writes them",
-    ),
-    (
-        "samples-base/etc-pve-",
-        "/etc/pve: the node process, not the commands",
-    ),
+    ("samples-base/cluster-options", "an API path that nothing here asks"),
+    ("samples-base/cluster-tasks", "task lists: nothing here reads or writes them"),
+    ("samples-base/etc-pve-", "/etc/pve: the node process, not the commands"),
     ("samples-base/ha-", "an API path that nothing here asks"),
-    (
-        "samples-running-after-burn/",
-        "the same answers as samples-base with other numbers",
-    ),
-    (
-        "with-the-agent/status.cfg",
-        "metric servers: crates/metrics/src/servers.rs reads them",
-    ),
+    ("samples-running-after-burn/", "the same answers as samples-base with other numbers"),
+    ("with-the-agent/status.cfg", "metric servers: crates/metrics/src/servers.rs reads them"),
 ];
 
 /// Cases that run at the same time; each has a node process of its own.
@@ -129,10 +77,7 @@ fn every_recorded_command_does_the_same_on_the_simulated_node() {
                 while let Some(recording) = recordings.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let found = compare::differences(recording);
                     if !found.is_empty() {
-                        differing
-                            .lock()
-                            .unwrap()
-                            .insert(recording.name.clone(), found);
+                        differing.lock().unwrap().insert(recording.name.clone(), found);
                     }
                 }
             });
@@ -144,34 +89,22 @@ fn every_recorded_command_does_the_same_on_the_simulated_node() {
         .iter()
         .map(|(name, found)| format!("{name}\n  {}\n", found.join("\n  ")))
         .collect();
-    assert!(
-        differing.is_empty(),
-        "{} of {} differ:\n{text}",
-        differing.len(),
-        recordings.len()
-    );
+    assert!(differing.is_empty(), "{} of {} differ:\n{text}", differing.len(), recordings.len());
 }
 
 /// Prints the table, past the test harness, which would swallow it.
 fn report(commands: usize, differing: usize) {
     let files = recording::files();
     let left_out = |start: &str| {
-        let names = files
-            .iter()
-            .map(|path| path.strip_prefix(recording::directory()).unwrap());
-        names
-            .filter(|name| name.to_str().unwrap().starts_with(start))
-            .count()
+        let names = files.iter().map(|path| path.strip_prefix(recording::directory()).unwrap());
+        names.filter(|name| name.to_str().unwrap().starts_with(start)).count()
     };
     let mut text = format!(
         "\nrecorded commands compared one by one  {commands:>3}, differing {differing}\n\
          recorded answers compared              {:>3}\n\
          replayed as tests                    {:>3}\n",
         samples::count(),
-        files
-            .iter()
-            .filter(|path| is_sequence(&name_of(path)))
-            .count(),
+        files.iter().filter(|path| is_sequence(&name_of(path))).count(),
     );
     for (start, reason) in LEFT_OUT {
         let count = left_out(start);
@@ -188,11 +121,7 @@ fn is_sequence(name: &str) -> bool {
 }
 
 fn name_of(path: &Path) -> String {
-    path.strip_prefix(recording::directory())
-        .unwrap()
-        .to_str()
-        .unwrap()
-        .to_owned()
+    path.strip_prefix(recording::directory()).unwrap().to_str().unwrap().to_owned()
 }
 
 #[test]

@@ -85,10 +85,7 @@ fn a_rollback_restores_the_sizes_but_not_the_notes() {
     let node = Node::with([Vm::new(101).stopped()]);
     let go_to = |step: &str| {
         let (vcpus, notes) = state(step);
-        qm(
-            &node,
-            &format!("set 101 --{}", vcpus.trim().replace(':', "")),
-        );
+        qm(&node, &format!("set 101 --{}", vcpus.trim().replace(':', "")));
         set_notes(&node, &notes[1..].replace("%3A", ":"));
     };
     go_to("grown`:");

@@ -68,11 +68,7 @@ impl Recording {
             code: code.parse().unwrap(),
             stdout: block("stdout"),
             stderr: block("stderr"),
-            config_after: if unchanged {
-                config_before.clone()
-            } else {
-                config("config after")
-            },
+            config_after: if unchanged { config_before.clone() } else { config("config after") },
             config_before,
             qemu_before: line("qmp before"),
             qemu_after: line("qmp after"),
@@ -82,9 +78,7 @@ impl Recording {
     /// The VM whose state was recorded: the one that the command names, else 101.
     pub(crate) fn vmid(&self) -> Option<u32> {
         let words = self.command.iter().flat_map(|word| word.split('/'));
-        let named = words
-            .filter_map(|word| word.parse().ok())
-            .find(|vmid| *vmid >= 100);
+        let named = words.filter_map(|word| word.parse().ok()).find(|vmid| *vmid >= 100);
         named.or(self.config_before.is_some().then_some(101))
     }
 }
@@ -96,11 +90,7 @@ pub(crate) fn files() -> Vec<PathBuf> {
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
-            if path.is_dir() {
-                open.push(path)
-            } else {
-                found.push(path)
-            }
+            if path.is_dir() { open.push(path) } else { found.push(path) }
         }
     }
     found.sort();

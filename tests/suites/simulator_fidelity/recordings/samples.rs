@@ -61,10 +61,7 @@ struct Sample {
 /// The table in `samples.txt`.
 fn samples() -> Vec<Sample> {
     let lines = include_str!("samples.txt").lines();
-    lines
-        .filter(|line| !line.starts_with('#'))
-        .map(Sample::parse)
-        .collect()
+    lines.filter(|line| !line.starts_with('#')).map(Sample::parse).collect()
 }
 
 impl Sample {
@@ -95,12 +92,7 @@ impl Sample {
             "values" => Equal::Values,
             other => panic!("samples.txt: {other}"),
         };
-        Self {
-            file,
-            state,
-            equal,
-            command: rest,
-        }
+        Self { file, state, equal, command: rest }
     }
 
     fn run(&self, node: &Node) -> Run {
@@ -173,10 +165,9 @@ fn testbed(state: State) -> Node {
             node.write("etc/pve/ha/resources.cfg", &text_of("52-ha-resources.cfg"))
         }
         State::NoQuorum => node.control(&Command::Quorum { quorate: false }),
-        State::Refusing => node.control(&Command::Monitor {
-            vm: 101,
-            state: MonitorState::Refuses,
-        }),
+        State::Refusing => {
+            node.control(&Command::Monitor { vm: 101, state: MonitorState::Refuses })
+        }
         _ => {}
     }
     wait_for_pvestatd(&node);
@@ -203,16 +194,8 @@ fn whole_answers_have_the_recorded_fields_and_values() {
         }
         let Sample { file, equal, .. } = sample;
         let run = sample.run(&nodes[0].1);
-        let code = CODES
-            .iter()
-            .find(|(name, _)| *name == file)
-            .map_or(0, |(_, code)| *code);
-        differ(
-            &mut found,
-            &format!("{file}, exit code"),
-            &Some(code),
-            &run.code,
-        );
+        let code = CODES.iter().find(|(name, _)| *name == file).map_or(0, |(_, code)| *code);
+        differ(&mut found, &format!("{file}, exit code"), &Some(code), &run.code);
         let recorded = text_of(file);
         if code != 0 {
             differ(&mut found, file, &recorded, &run.stderr);
@@ -245,9 +228,7 @@ fn comparable(text: &str, equal: Equal) -> Value {
 fn shape_of_line(line: &str) -> Value {
     let (key, value) = line.split_once(':').unwrap();
     let value = value.trim();
-    let typed = value
-        .parse::<u64>()
-        .map_or_else(|_| json!(value), |number| json!(number));
+    let typed = value.parse::<u64>().map_or_else(|_| json!(value), |number| json!(number));
     let kept = if value.is_empty() { Value::Null } else { typed };
     shape(&json!({ key: kept }))
 }
@@ -269,9 +250,8 @@ fn masked(mut data: Value) -> Value {
             }
         }
         Value::Array(items) => {
-            for item in items
-                .iter_mut()
-                .filter(|item| item["key"] == "args" || item["key"] == "digest")
+            for item in
+                items.iter_mut().filter(|item| item["key"] == "args" || item["key"] == "digest")
             {
                 item["value"].take();
             }
@@ -286,25 +266,19 @@ fn without_certificate(mut data: Value) -> Value {
     match &mut data {
         Value::Object(fields) => {
             fields.remove("ssl_fingerprint");
-            fields
-                .values_mut()
-                .for_each(|field| *field = without_certificate(field.take()));
+            fields.values_mut().for_each(|field| *field = without_certificate(field.take()));
         }
-        Value::Array(items) => items
-            .iter_mut()
-            .for_each(|item| *item = without_certificate(item.take())),
+        Value::Array(items) => {
+            items.iter_mut().for_each(|item| *item = without_certificate(item.take()))
+        }
         _ => {}
     }
     data
 }
 
 fn points(data: &Value) -> Value {
-    let times: Vec<u64> = data
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|point| point["time"].as_u64().unwrap())
-        .collect();
+    let times: Vec<u64> =
+        data.as_array().unwrap().iter().map(|point| point["time"].as_u64().unwrap()).collect();
     let steps: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     json!([times.len(), steps])
 }

@@ -85,10 +85,7 @@ impl Testbed {
     pub(crate) fn set(recording: &Recording) -> Self {
         let circumstances = Circumstances::from_recording(recording);
         let Some(vmid) = recording.vmid() else {
-            return Self {
-                node: node(&circumstances, |_| {}),
-                held: None,
-            };
+            return Self { node: node(&circumstances, |_| {}), held: None };
         };
         let spec = recording.config_before.as_ref().map(|config| VmSpec {
             config: Some(start_config(config, recording.qemu_before.as_ref())),
@@ -96,9 +93,7 @@ impl Testbed {
             paused: circumstances.paused,
             ..well_behaved()
         });
-        let node = node(&circumstances, |vms| {
-            vms.extend(spec.map(|spec| (vmid, spec)))
-        });
+        let node = node(&circumstances, |vms| vms.extend(spec.map(|spec| (vmid, spec))));
         if let Some(config) = &recording.config_before {
             node.write(&format!("etc/pve/nodes/vm/qemu-server/{vmid}.conf"), config);
         }
@@ -144,40 +139,21 @@ pub(crate) fn node(
     let sample = |vmid: u32, running: bool| {
         let file = directory().join(format!("samples-base/{vmid}.conf"));
         let config = Some(std::fs::read_to_string(file).unwrap());
-        (
-            vmid,
-            VmSpec {
-                config,
-                running,
-                ..well_behaved()
-            },
-        )
+        (vmid, VmSpec { config, running, ..well_behaved() })
     };
     let shape = |scenario: &mut Scenario| {
         scenario.node.name = "vm".to_owned();
         scenario.node.cpus = 8;
         scenario.node.memory_mib = 24_105;
         scenario.node.update_ms = UPDATE_MS;
-        let every_s = if circumstances.pvestatd {
-            PVESTATD_S
-        } else {
-            NEVER_S
-        };
-        scenario.ballooning = Ballooning {
-            every_s,
-            ..Ballooning::default()
-        };
+        let every_s = if circumstances.pvestatd { PVESTATD_S } else { NEVER_S };
+        scenario.ballooning = Ballooning { every_s, ..Ballooning::default() };
         if circumstances.other_node {
             let far = [(201, "cores: 2\nname: far\ntags: autoscale;lab\n".to_owned())];
             scenario.elsewhere.insert("pve2".to_owned(), far.into());
         }
-        scenario.vms = [
-            sample(101, true),
-            sample(102, true),
-            sample(103, false),
-            sample(104, false),
-        ]
-        .into();
+        scenario.vms =
+            [sample(101, true), sample(102, true), sample(103, false), sample(104, false)].into();
         change(&mut scenario.vms);
     };
     let node = Node::shaped(shape, []);
@@ -207,29 +183,18 @@ fn start_config(config: &str, qemu: Option<&Value>) -> String {
     let active = config.split("\n[").next().unwrap();
     let mut lines: Vec<String> = active.lines().map(str::to_owned).collect();
     let mut put = |key: &str, value: u64| {
-        if let Some(line) = lines
-            .iter_mut()
-            .find(|line| line.starts_with(&format!("{key}: ")))
-        {
+        if let Some(line) = lines.iter_mut().find(|line| line.starts_with(&format!("{key}: "))) {
             *line = format!("{key}: {value}");
         }
     };
     if let Some(qemu) = qemu {
         let mib = |value: &Value| value.as_u64().unwrap() / 1024 / 1024;
         let size = &qemu["query-memory-size-summary"];
-        put(
-            "memory",
-            mib(&size["base-memory"]) + mib(&size["plugged-memory"]),
-        );
+        put("memory", mib(&size["base-memory"]) + mib(&size["plugged-memory"]));
         if qemu["query-balloon"]["actual"].is_u64() {
             put("balloon", mib(&qemu["query-balloon"]["actual"]));
         }
-        let vcpus = qemu["query-cpus-fast"]
-            .as_str()
-            .unwrap()
-            .split(' ')
-            .next()
-            .unwrap();
+        let vcpus = qemu["query-cpus-fast"].as_str().unwrap().split(' ').next().unwrap();
         put("vcpus", vcpus.parse().unwrap());
     }
     lines.join("\n") + "\n"
@@ -238,11 +203,7 @@ fn start_config(config: &str, qemu: Option<&Value>) -> String {
 /// Holds the VM's flock from another thread until the time is over or the sender is used.
 fn hold_flock(node: &Node, vmid: u32, seconds: f64) -> mpsc::Sender<()> {
     let path = node.path(&format!("var/lock/qemu-server/lock-{vmid}.conf"));
-    let file = File::options()
-        .create(true)
-        .append(true)
-        .open(path)
-        .unwrap();
+    let file = File::options().create(true).append(true).open(path).unwrap();
     file.lock().unwrap();
     let (sender, receiver) = mpsc::channel();
     let time = Duration::from_secs_f64(seconds);
@@ -256,12 +217,7 @@ fn hold_flock(node: &Node, vmid: u32, seconds: f64) -> mpsc::Sender<()> {
 /// Connects without waiting for a place in the queue.
 fn connect_to(node: &Node, vmid: u32) -> nix::Result<OwnedFd> {
     let address = UnixAddr::new(&node.path(&format!("run/qemu-server/{vmid}.qmp")))?;
-    let client = socket(
-        AddressFamily::Unix,
-        SockType::Stream,
-        SockFlag::SOCK_NONBLOCK,
-        None,
-    )?;
+    let client = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_NONBLOCK, None)?;
     connect(client.as_raw_fd(), &address).map(|()| client)
 }
 
@@ -289,21 +245,11 @@ pub(crate) fn wait_for_pvestatd(node: &Node) {
 pub(crate) fn qemu_state(node: &Node, vmid: u32) -> Value {
     let mut monitor = node.monitor(vmid);
     let balloon = monitor.ask("query-balloon", json!({})).unwrap();
-    let balloon = balloon
-        .get("return")
-        .cloned()
-        .unwrap_or(json!({ "error": balloon["error"] }));
+    let balloon = balloon.get("return").cloned().unwrap_or(json!({ "error": balloon["error"] }));
     let places = monitor.get("query-hotpluggable-cpus", json!({}));
     let places = places.as_array().unwrap();
-    let taken = places
-        .iter()
-        .filter(|place| place.get("qom-path").is_some())
-        .count();
-    let cpus = monitor
-        .get("query-cpus-fast", json!({}))
-        .as_array()
-        .unwrap()
-        .len();
+    let taken = places.iter().filter(|place| place.get("qom-path").is_some()).count();
+    let cpus = monitor.get("query-cpus-fast", json!({})).as_array().unwrap().len();
     let dimms = monitor.get("query-memory-devices", json!({}));
     let dimm = |device: &Value| {
         let data = &device["data"];

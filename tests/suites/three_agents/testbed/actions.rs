@@ -19,10 +19,7 @@ impl Testbed {
     /// Tells `node` the load of `vm` and how its guest behaves.
     fn describe(&self, node: usize, vm: u32) {
         let VmSpec { load, guest, .. } = self.specs.borrow()[&vm].clone();
-        let load = Load {
-            cpu: load.cpu,
-            ..Load::default()
-        };
+        let load = Load { cpu: load.cpu, ..Load::default() };
         self.node(node).control(&Command::Guest { vm, guest });
         self.node(node).control(&Command::Load { vm, load });
     }

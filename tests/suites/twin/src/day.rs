@@ -372,12 +372,8 @@ pub enum OptOut {
 }
 
 impl OptOut {
-    pub const ALL: [Self; 4] = [
-        Self::ExcludingTag,
-        Self::TagRemoved,
-        Self::ModeRecommend,
-        Self::MethodsOff,
-    ];
+    pub const ALL: [Self; 4] =
+        [Self::ExcludingTag, Self::TagRemoved, Self::ModeRecommend, Self::MethodsOff];
 
     fn tags(self) -> Option<&'static str> {
         match self {
@@ -429,10 +425,7 @@ impl Day {
     /// The largest configured size that `guest` is to get in this day.
     pub fn largest_size(&self, guest: &Guest) -> i64 {
         let sizes = self.events.iter().filter_map(|event| match event.what {
-            What::Command {
-                vm,
-                command: Command::Rightsize(mib),
-            }
+            What::Command { vm, command: Command::Rightsize(mib) }
             | What::Edit {
                 vm,
                 edit: Edit::Resize(mib) | Edit::MemoryAndBalloon(mib) | Edit::MemoryDialog(mib),
@@ -489,35 +482,21 @@ impl Guest {
     /// Whether the agent of the other node has written the reduced size to the file, as version 0.3.0 did. Otherwise only
     /// the running QEMU has it, and a failover starts the VM with all its memory.
     pub fn has_reduced_file(&self) -> bool {
-        matches!(
-            self.begins,
-            Begins::Elsewhere {
-                reduced_to: Some(_)
-            }
-        ) && self.id.is_multiple_of(3)
+        matches!(self.begins, Begins::Elsewhere { reduced_to: Some(_) })
+            && self.id.is_multiple_of(3)
     }
 
     /// The memory that the guest needs without a rise.
     pub fn need_at_rest(&self) -> i64 {
-        if self.is_container() {
-            self.base
-        } else {
-            self.base + Self::kernel(self.memory)
-        }
+        if self.is_container() { self.base } else { self.base + Self::kernel(self.memory) }
     }
 
     /// The configuration file.
     pub fn config(&self) -> String {
-        let Self {
-            id, memory, cores, ..
-        } = self;
-        let balloon = self
-            .balloon
-            .map_or(String::new(), |least| format!("balloon: {least}\n"));
+        let Self { id, memory, cores, .. } = self;
+        let balloon = self.balloon.map_or(String::new(), |least| format!("balloon: {least}\n"));
         let ostype = if self.is_windows() { "win11" } else { "l26" };
-        let tags = self
-            .tag
-            .map_or(String::new(), |tag| format!("tags: {tag}\n"));
+        let tags = self.tag.map_or(String::new(), |tag| format!("tags: {tag}\n"));
         if self.is_container() {
             let limit = self.capped_cores();
             return format!(
@@ -555,11 +534,7 @@ impl Guest {
             None if !self.is_windows() => ("", "kvm: 0\n"),
             _ => ("", ""),
         };
-        let device = if self.pins_memory() {
-            "hostpci0: 0000:01:00.0\n"
-        } else {
-            ""
-        };
+        let device = if self.pins_memory() { "hostpci0: 0000:01:00.0\n" } else { "" };
         let (balloon, memory) = if self.has_ceiling {
             (format!("balloon: {memory}\nshares: 0\n"), 2 * memory)
         } else {
@@ -622,10 +597,7 @@ impl What {
             | Self::Save { vm }
             | Self::Restore { vm, .. }
             | Self::Command { vm, .. }
-            | Self::Trouble {
-                trouble: Trouble::Backup { vm },
-                ..
-            } => Some(vm),
+            | Self::Trouble { trouble: Trouble::Backup { vm }, .. } => Some(vm),
             Self::CachesFill { .. }
             | Self::NodeReset
             | Self::StopService
@@ -640,9 +612,7 @@ impl Event {
     pub fn end(&self) -> u32 {
         self.at
             + match self.what {
-                What::Rise {
-                    mib, speed, lasts, ..
-                } => (mib / speed) as u32 + lasts,
+                What::Rise { mib, speed, lasts, .. } => (mib / speed) as u32 + lasts,
                 What::Busy { lasts, .. }
                 | What::Reads { lasts, .. }
                 | What::Trouble { lasts, .. }
@@ -654,12 +624,7 @@ impl Event {
 
 /// The time of day of `second`.
 pub fn time(second: u32) -> String {
-    format!(
-        "{:02}:{:02}:{:02}",
-        second / 3600,
-        second / 60 % 60,
-        second % 60
-    )
+    format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
 
 impl fmt::Display for Day {
@@ -673,35 +638,17 @@ impl fmt::Display for Day {
         )?;
         for guest in &self.guests {
             let config = guest.config().replace('\n', ", ");
-            let Guest {
-                id,
-                base,
-                files,
-                begins,
-                quirk,
-                plugs,
-                listing,
-                ..
-            } = guest;
+            let Guest { id, base, files, begins, quirk, plugs, listing, .. } = guest;
             writeln!(
                 f,
                 "  guest {id}: {config}needs {base}, files {files}, {begins:?}, quirk {quirk:?}, plugs {plugs:?}, listing {listing:?}"
             )?;
         }
-        writeln!(
-            f,
-            "  {fills} the caches begin to fill, at {} MiB/s",
-            self.cache_speed
-        )?;
+        writeln!(f, "  {fills} the caches begin to fill, at {} MiB/s", self.cache_speed)?;
         for event in &self.events {
             writeln!(f, "  {} {:?}", time(event.at), event.what)?;
         }
-        writeln!(
-            f,
-            "  {} for all guests: {:?}",
-            time(END),
-            self.last_commands
-        )
+        writeln!(f, "  {} for all guests: {:?}", time(END), self.last_commands)
     }
 }
 

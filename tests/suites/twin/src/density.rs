@@ -24,20 +24,14 @@ pub fn most_vms(seed: u64, protection: Protection) -> u32 {
         play.until(8 * HOUR);
         play.findings().has_loss()
     };
-    (WITHOUT_AGENT + 1..WITHOUT_AGENT * 8)
-        .find(has_loss)
-        .unwrap()
-        - 1
+    (WITHOUT_AGENT + 1..WITHOUT_AGENT * 8).find(has_loss).unwrap() - 1
 }
 
 /// Each VM is configured with 1.5 to 4 times its peak, to which it rises once. A failover brings a tenth of the VMs, all
 /// caches fill during a backup, and the node is reset.
 fn day(seed: u64, count: u32) -> Day {
     let (mut rng, mut guests) = (Rng::with_seed(seed), Vec::new());
-    let mut events = vec![
-        (3 * HOUR, What::CachesFill { lasts: 120 }),
-        (6 * HOUR, What::NodeReset),
-    ];
+    let mut events = vec![(3 * HOUR, What::CachesFill { lasts: 120 }), (6 * HOUR, What::NodeReset)];
     for index in 0..count {
         let (vm, peak) = (101 + index, VM * 100 / rng.i64(150..=400));
         let arrives = index % 10 == 9;
@@ -60,23 +54,11 @@ fn day(seed: u64, count: u32) -> Day {
             cap: None,
             base: peak / 3,
             files: VM * 2,
-            begins: if arrives {
-                Begins::Elsewhere { reduced_to: None }
-            } else {
-                Begins::Running
-            },
+            begins: if arrives { Begins::Elsewhere { reduced_to: None } } else { Begins::Running },
         };
         let (mib, speed) = (peak - guest.need_at_rest(), rise_speed(&mut rng));
         let (trouble, lasts) = (Trouble::Backup { vm }, 600);
-        events.push((
-            rng.u32(3 * HOUR..7 * HOUR),
-            What::Rise {
-                vm,
-                mib,
-                speed,
-                lasts,
-            },
-        ));
+        events.push((rng.u32(3 * HOUR..7 * HOUR), What::Rise { vm, mib, speed, lasts }));
         events.push((3 * HOUR, What::Trouble { trouble, lasts }));
         events.extend(arrives.then_some((2 * HOUR + index / 10, What::Failover { vm })));
         guests.push(guest);
@@ -93,10 +75,7 @@ fn day(seed: u64, count: u32) -> Day {
         guests,
         caches_fill_at: HOUR,
         cache_speed: CACHES_FILL,
-        events: events
-            .into_iter()
-            .map(|(at, what)| Event { at, what })
-            .collect(),
+        events: events.into_iter().map(|(at, what)| Event { at, what }).collect(),
         last_commands: [Command::Release, Command::Undo],
     }
 }

@@ -33,11 +33,7 @@ impl Failover {
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         // In the hour in which the agent only watches a new guest, or after it.
-        let at = if rng.u32(..4) == 0 {
-            rng.u32(900..3000)
-        } else {
-            rng.u32(4500..6000)
-        };
+        let at = if rng.u32(..4) == 0 { rng.u32(900..3000) } else { rng.u32(4500..6000) };
         let (here, there) = (rng.u32(2..=8), rng.u32(1..=8));
         let (mut guests, mut events) = (Vec::new(), Vec::new());
         for index in 0..here + there {
@@ -64,11 +60,8 @@ impl Failover {
             events,
             last_commands: [Command::Release, Command::Undo],
         };
-        let wanted = if rng.u32(..5) == 0 {
-            FailoverAnswer::Yes
-        } else {
-            FailoverAnswer::WithBallooning
-        };
+        let wanted =
+            if rng.u32(..5) == 0 { FailoverAnswer::Yes } else { FailoverAnswer::WithBallooning };
         let at_midnight: i64 = World::new(&day, true).vms.iter().map(Vm::resident).sum();
         let mut facts = facts(&day);
         let sizes = (OWN_USE + RESERVE + at_midnight..).step_by(256);
@@ -96,11 +89,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
     let (is_windows, is_managed) = (rng.u32(..10) == 0, rng.u32(..8) > 0);
     let base = rng.i64(500..=memory * 2 / 5);
     let rise = (rng.u32(..3) == 0).then(|| Event {
-        at: if is_elsewhere {
-            at + rng.u32(150..600)
-        } else {
-            at - 200 + rng.u32(..600)
-        },
+        at: if is_elsewhere { at + rng.u32(150..600) } else { at - 200 + rng.u32(..600) },
         what: What::Rise {
             vm: id,
             mib: rng.i64(256..=memory * 2 / 5),
@@ -115,11 +104,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         balloon: None,
         cores: 2,
         tag: is_managed.then_some("autoscale"),
-        system: if is_windows {
-            System::Windows
-        } else {
-            System::Linux
-        },
+        system: if is_windows { System::Windows } else { System::Linux },
         reports_stalls: !is_windows && rng.bool(),
         onlines_dimms: true,
         deflates_on_oom: false,
@@ -176,27 +161,17 @@ fn facts(day: &Day) -> ClusterFacts {
             _ => 0,
         });
         let peak = mib(Guest::kernel(guest.memory) + WATERMARK + guest.base + rises.sum::<i64>());
-        let (size, configured) = (
-            mib(guest.memory),
-            VmConfig::parse(&guest.config()).configured_options(),
-        );
+        let (size, configured) =
+            (mib(guest.memory), VmConfig::parse(&guest.config()).configured_options());
         GuestFacts {
             unchecked_on: Default::default(),
             id: vm_id(guest.id),
             kind: GuestKind::Qemu,
-            node: if guest.begins == Begins::Running {
-                node()
-            } else {
-                other_node()
-            },
+            node: if guest.begins == Begins::Running { node() } else { other_node() },
             size,
             next_size: size,
             starts_reduced: guest.has_reduced_file(),
-            boot: if guest.is_windows() {
-                Boot::Sudden(size)
-            } else {
-                Boot::Gradual
-            },
+            boot: if guest.is_windows() { Boot::Sudden(size) } else { Boot::Gradual },
             least_cpus: guest.cores,
             resources: Vec::new(),
             makes_room_on: [].into(),

@@ -67,10 +67,7 @@ fn run_both(day: &Day, last: u32, skips: bool) -> Run {
 
     let (mut with_agent, without) = (play.findings(), twin.findings());
     with_agent.compare(&without, day);
-    Run {
-        with_agent,
-        without,
-    }
+    Run { with_agent, without }
 }
 
 /// `day` with as few events as possible, so that it still `fails`: without any one of them, it does not.
@@ -83,11 +80,7 @@ pub fn shortest(day: &Day, mut fails: impl FnMut(&Day) -> bool) -> Day {
             let mut shorter = day.clone();
             let end = (first + length).min(day.events.len());
             shorter.events.drain(first..end);
-            if fails(&shorter) {
-                day = shorter
-            } else {
-                first = end
-            }
+            if fails(&shorter) { day = shorter } else { first = end }
         }
         if length == 1 && count == day.events.len() {
             return day;

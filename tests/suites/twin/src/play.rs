@@ -46,8 +46,7 @@ impl<'a> Play<'a> {
         let events = world.step();
         self.judge.watch(world, events);
         let Some(agent) = &mut self.agent else { return };
-        self.judge
-            .forget_scale_ups(world, |vm| agent.is_recording(vm));
+        self.judge.forget_scale_ups(world, |vm| agent.is_recording(vm));
         for event in events {
             match event.what {
                 What::Command { vm, command } => agent.order(vm, command),

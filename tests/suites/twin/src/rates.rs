@@ -71,11 +71,7 @@ impl Trial {
     }
 
     fn ready_at(self) -> u32 {
-        if self.tag == SHRINKING {
-            REDUCED_AT
-        } else {
-            RISES_AT
-        }
+        if self.tag == SHRINKING { REDUCED_AT } else { RISES_AT }
     }
 
     fn guest(self, vm: u32) -> Guest {
@@ -111,9 +107,7 @@ impl Trial {
         let mut events = vec![(lively_at, What::CachesFill { lasts: 1 })];
         for vm in ids.clone() {
             if self.tag != SHRINKING {
-                let command = Command::Prepare {
-                    deflate_on_oom: false,
-                };
+                let command = Command::Prepare { deflate_on_oom: false };
                 events.push((10, What::Command { vm, command }));
                 events.push((30, What::PowerCycle { vm }));
             }
@@ -122,12 +116,7 @@ impl Trial {
                 let lasts = 3600;
                 events.push((lively_at, What::Trouble { trouble, lasts }));
             }
-            let rise = What::Rise {
-                vm,
-                mib,
-                speed: self.speed,
-                lasts: 600,
-            };
+            let rise = What::Rise { vm, mib, speed: self.speed, lasts: 600 };
             events.push((rises_at, rise));
         }
         events.sort_by_key(|(at, _)| *at);
@@ -158,12 +147,7 @@ impl fmt::Display for Trial {
         } else {
             "container".to_owned()
         };
-        write!(
-            f,
-            "{kind}, {} GiB, {} % full",
-            self.memory / 1024,
-            self.full
-        )?;
+        write!(f, "{kind}, {} GiB, {} % full", self.memory / 1024, self.full)?;
         let notes = [
             (self.tag == LARGE_BY_THRESHOLD, "threshold".to_owned()),
             (self.tag == SHRINKING, "reduced".to_owned()),

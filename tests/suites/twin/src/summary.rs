@@ -18,9 +18,7 @@ impl Summary<'_> {
         cell: impl Fn(&[&Run]) -> String,
     ) -> fmt::Result {
         write!(f, "{name:<38}")?;
-        self.0
-            .iter()
-            .try_for_each(|(_, runs)| write!(f, "{:>16}", cell(runs)))?;
+        self.0.iter().try_for_each(|(_, runs)| write!(f, "{:>16}", cell(runs)))?;
         writeln!(f)
     }
 
@@ -44,9 +42,7 @@ impl Summary<'_> {
         name: &str,
         count: impl Fn(&Run) -> usize,
     ) -> fmt::Result {
-        self.row(f, name, |runs| {
-            runs.iter().map(|run| count(run)).sum::<usize>().to_string()
-        })
+        self.row(f, name, |runs| runs.iter().map(|run| count(run)).sum::<usize>().to_string())
     }
 
     fn lost(
@@ -73,9 +69,7 @@ impl Summary<'_> {
 impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<38}", "with the agent (without it)")?;
-        self.0
-            .iter()
-            .try_for_each(|(heading, _)| write!(f, "{heading:>16}"))?;
+        self.0.iter().try_for_each(|(heading, _)| write!(f, "{heading:>16}"))?;
         writeln!(f)?;
         self.sum(f, "days", |_| 1)?;
         self.both(f, "  with a loss", |findings| findings.has_loss().into())?;
@@ -120,20 +114,14 @@ impl fmt::Display for Summary<'_> {
             run.with_agent.lost_rises(|rise| !rise.is_possible).1
         })?;
         self.lost(f, "  lost, of the others", |rise| rise.is_possible)?;
-        self.lost(f, "  lost, of those above the size", |rise| {
-            rise.is_above_size
-        })?;
+        self.lost(f, "  lost, of those above the size", |rise| rise.is_above_size)?;
         self.lost(f, "    that the guest can take", |rise| {
             rise.is_above_size && rise.is_reachable
         })?;
         self.lost(f, "      and that the node can back", Rise::is_within_reach)?;
-        self.lost(f, "  lost, of those into reclaimed memory", |rise| {
-            rise.needs_return
-        })?;
+        self.lost(f, "  lost, of those into reclaimed memory", |rise| rise.needs_return)?;
         self.sum(f, "changes", |run| run.with_agent.changes)?;
-        self.row(f, "  for each guest and day", |runs| {
-            format!("{:.1}", changes_of_a_guest(runs))
-        })?;
+        self.row(f, "  for each guest and day", |runs| format!("{:.1}", changes_of_a_guest(runs)))?;
         self.row(f, "GiB-hours above size and peak, each", |runs| {
             format!("{:.2}", excess_of_a_guest(runs))
         })?;

@@ -10,10 +10,8 @@ fn cpu_by(policy: PolicyKind, method: CpuMethod) -> VmSettings {
 
 /// The sizes for the needs `points`, with a tick every `interval` seconds. The last need lasts for ten minutes.
 fn sizes(resource: Resource, own: &VmSettings, interval: u64, points: &[(i64, f64)]) -> Vec<f64> {
-    let settings = Settings {
-        check_interval: Duration::from_secs(interval),
-        ..Settings::default()
-    };
+    let settings =
+        Settings { check_interval: Duration::from_secs(interval), ..Settings::default() };
     let history = replay(resource, &settings, own).size_history(&steps(points, 600));
     history.into_iter().map(|(_, size)| size).collect()
 }
@@ -54,22 +52,14 @@ fn the_last_change_of_a_day_restores_the_configured_cores() {
 #[test]
 fn a_cpu_limit_reaches_the_need_in_one_scale_up_at_any_interval() {
     let own = cpu_by(PolicyKind::Adaptive, CpuMethod::Cpulimit);
-    let burst = |minute: i64| {
-        [
-            (minute * 60, 0.3),
-            (minute * 60 + 12, 6.0),
-            (minute * 60 + 17, 0.3),
-        ]
-    };
+    let burst =
+        |minute: i64| [(minute * 60, 0.3), (minute * 60 + 12, 6.0), (minute * 60 + 17, 0.3)];
     let bursts: Vec<_> = (0..10).flat_map(burst).collect();
     for interval in [1, 2, 3, 5, 10, 60] {
         for needs in [&bursts[..], &[(0, 0.3), (60, 6.0)], &[(0, 0.3), (61, 6.0)]] {
             let sizes = sizes(Resource::Cpu, &own, interval, needs);
             // The waiting time is rounded, which can add a step.
-            assert!(
-                matches!(sizes[..], [1.0, 7.7 | 7.8]),
-                "every {interval} s: {sizes:?}"
-            );
+            assert!(matches!(sizes[..], [1.0, 7.7 | 7.8]), "every {interval} s: {sizes:?}");
         }
     }
 }

@@ -9,10 +9,7 @@ use super::*;
 fn compare(replay: &Replay<'_>, demand: &Demand) -> usize {
     let (every_tick, _) =
         replay.run_with(demand, replay.origin(replay.start(demand)), Duration::ZERO);
-    let case = (
-        replay.own.policy,
-        snapshots::method(replay.guest(), replay.own),
-    );
+    let case = (replay.own.policy, snapshots::method(replay.guest(), replay.own));
     assert_eq!(replay.size_history(demand), every_tick, "{case:?}");
     every_tick.len() - 1
 }
@@ -21,19 +18,13 @@ fn compare(replay: &Replay<'_>, demand: &Demand) -> usize {
 fn with_half_a_day_of_generated_loads() {
     let settings = Settings::default();
     for shape in [Shape::Office, Shape::Bursts] {
-        let load = Load {
-            shape,
-            seed: 1,
-            cores: 8.0,
-            memory_mib: 8192.0,
-        };
+        let load = Load { shape, seed: 1, cores: 8.0, memory_mib: 8192.0 };
         let trace = Trace::parse("service", &load.trace(DAY / 2)).unwrap();
         let mut own = own(PolicyKind::Adaptive, CpuMethod::Vcpus, MemoryMethod::Dimm);
         (own.cpu.max, own.memory.max) = (Some(trace.max_cores), trace.max_memory);
-        for (resource, demand) in [
-            (Resource::Cpu, &trace.cpu),
-            (Resource::Memory, trace.memory.as_ref().unwrap()),
-        ] {
+        for (resource, demand) in
+            [(Resource::Cpu, &trace.cpu), (Resource::Memory, trace.memory.as_ref().unwrap())]
+        {
             let changes = compare(&replay(resource, &settings, &own), demand);
             assert!(changes > 0, "{resource}: nothing was changed");
         }
@@ -52,10 +43,7 @@ fn with_a_shrink_that_waits_for_the_first_window() {
 /// The first change ends between two ticks, and all later ticks count from there.
 #[test]
 fn with_ticks_that_a_change_has_moved() {
-    let settings = Settings {
-        check_interval: Duration::from_secs(2),
-        ..Settings::default()
-    };
+    let settings = Settings { check_interval: Duration::from_secs(2), ..Settings::default() };
     let mut fractions = vec![(1, 0.1), (60, 0.1), (60, 0.2), (1, 0.1)];
     fractions.extend([(60, 0.05); 240].into_iter().chain([(300, 1.0); 2]));
     for (resource, mut own) in ways() {

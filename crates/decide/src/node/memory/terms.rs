@@ -99,11 +99,7 @@ impl<'a> Terms<'a> {
 
     /// A VM that was just released is about to touch the memory that it has got back, so nobody else gets that.
     fn of_released(&self) -> Size {
-        if self.follows_command {
-            self.untouched_after_start()
-        } else {
-            Size::ZERO
-        }
+        if self.follows_command { self.untouched_after_start() } else { Size::ZERO }
     }
 
     pub(super) fn of_others(&self) -> Size {
@@ -135,18 +131,13 @@ impl<'a> Terms<'a> {
 
     /// The memory that starting VMs can touch before a balloon has freed any.
     pub(super) fn rise_of_starts(&self) -> Size {
-        self.of_starting_vms()
-            .min(TUNING.freed_during_start())
-            .max(self.demand.pinning.into())
+        self.of_starting_vms().min(TUNING.freed_during_start()).max(self.demand.pinning.into())
     }
 
     /// The most memory that the node may use by `max_memory` and the reserve.
     fn most_used(&self) -> Size {
         let without_reserve = self.used() + self.above_reserve;
-        self.limits
-            .max_memory
-            .share_of(self.total)
-            .min(without_reserve)
+        self.limits.max_memory.share_of(self.total).min(without_reserve)
     }
 
     pub(super) fn above_max_memory(&self) -> Size {
@@ -168,8 +159,7 @@ impl<'a> Terms<'a> {
     }
 
     pub(super) fn overcommit(&self) -> Size {
-        self.allowed_overcommit()
-            .min(self.untouched() - self.starting())
+        self.allowed_overcommit().min(self.untouched() - self.starting())
     }
 
     pub(super) fn under_limits(&self) -> Size {
@@ -329,18 +319,13 @@ impl<'a> Terms<'a> {
     }
 
     pub(super) fn missed_by_auto_ballooned(&self) -> Size {
-        self.demand
-            .auto_ballooned
-            .unwrap_or_default()
-            .below_size
-            .into()
+        self.demand.auto_ballooned.unwrap_or_default().below_size.into()
     }
 
     /// The memory above the reserve with which pvestatd gives the unmanaged auto-ballooned VMs their sizes, if there are any.
     fn for_pvestatd(&self) -> Size {
-        self.auto_ballooned().map_or(Size::ZERO, |_| {
-            self.at_pvestatd_target() + self.missed_by_auto_ballooned()
-        })
+        self.auto_ballooned()
+            .map_or(Size::ZERO, |_| self.at_pvestatd_target() + self.missed_by_auto_ballooned())
     }
 
     /// A VM that pvestatd no longer moves keeps its memory above the target, so the remaining ones lose more. If all of them are managed

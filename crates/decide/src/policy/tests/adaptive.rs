@@ -33,16 +33,8 @@ fn the_throttling_of_the_second_before_a_scale_up_does_not_lead_to_the_next_one(
     vm.interval = Duration::from_secs(1);
     vm.allocation = vm.tick(1.0, true).amount.0;
     assert_eq!(vm.allocation, 4.0);
-    assert_eq!(
-        vm.tick(1.0, true).amount.0,
-        4.0,
-        "the old limit throttled it"
-    );
-    assert_eq!(
-        vm.tick(2.0, true).amount.0,
-        8.0,
-        "the new limit throttles it"
-    );
+    assert_eq!(vm.tick(1.0, true).amount.0, 4.0, "the old limit throttled it");
+    assert_eq!(vm.tick(2.0, true).amount.0, 8.0, "the new limit throttles it");
 }
 
 #[test]
@@ -73,15 +65,8 @@ fn the_wait_time_of_the_threads_sets_the_size() {
     vm.limits.2 = 0.1;
     vm.waiting = Some(2.0);
     let rise = sizes(&mut vm, 3, |_| 1.0);
-    let tenths: Vec<_> = rise
-        .iter()
-        .map(|(at, size)| (*at, (size * 10.0).round()))
-        .collect();
-    assert_eq!(
-        tenths,
-        [(0, 10.0), (1, 38.0)],
-        "(1 + 2) cores and a quarter"
-    );
+    let tenths: Vec<_> = rise.iter().map(|(at, size)| (*at, (size * 10.0).round())).collect();
+    assert_eq!(tenths, [(0, 10.0), (1, 38.0)], "(1 + 2) cores and a quarter");
 }
 
 #[test]
@@ -181,11 +166,7 @@ fn the_outlook_counts_a_reversal_that_expires_before_the_shrink() {
     let mut vm = calm_vm(Resource::Cpu, 0.3);
     // The second peak reversals a shrink. The third one ends 55 minutes before this reversal is a day old.
     for seconds in [3660, 86_400 - 56 * 60, 60] {
-        sizes(
-            &mut vm,
-            seconds,
-            |second| if second <= 60 { 3.0 } else { 0.3 },
-        );
+        sizes(&mut vm, seconds, |second| if second <= 60 { 3.0 } else { 0.3 });
     }
     let next = vm.tick(0.3, false).outlook.unwrap().shrink.unwrap();
     let wait = next.not_before.since(vm.now).as_secs();
@@ -303,8 +284,5 @@ fn after_a_reversal_a_guest_keeps_its_scale_up_for_the_longer_window() {
         vm.live(6500.0);
         sizes(&mut vm, 12_000, |_| 4000.0);
     }
-    assert_eq!(
-        shortages, 2,
-        "the first job, and the one that reverses the shrink"
-    );
+    assert_eq!(shortages, 2, "the first job, and the one that reverses the shrink");
 }

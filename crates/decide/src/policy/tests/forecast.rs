@@ -27,25 +27,20 @@ fn a_peak_at_midnight_and_a_peak_after_no_usage_are_listed() {
 
 #[test]
 fn an_expected_slow_rise_causes_no_small_scale_ups() {
-    for (resource, start, grain, least) in [
-        (Resource::Cpu, 2.0, 0.1, 0.5),
-        (Resource::Memory, 2048.0, 64.0, 512.0),
-    ] {
+    for (resource, start, grain, least) in
+        [(Resource::Cpu, 2.0, 0.1, 0.5), (Resource::Memory, 2048.0, 64.0, 512.0)]
+    {
         // The need triples in the course of each day.
         let need = |quarter: u32| start * (1.0 + f64::from(quarter % 96) / 48.0);
         let mut vm = Vm::new(PolicyKind::Adaptive, resource);
         (vm.now, vm.interval) = (Moment::default(), Duration::from_secs(60));
         (vm.allocation, vm.limits.2, vm.settings.predict) = (start * 1.25, grain, true);
-        vm.policy
-            .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(need(quarter)))));
+        vm.policy.learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(need(quarter)))));
         for minute in 1..24 * 60 {
             let (had, need) = (vm.allocation, need(minute / 15));
             let has = vm.live(need);
             assert!(need < had, "{need} of {had}");
-            assert!(
-                has == had || has >= had + least || has == vm.limits.1,
-                "{had} → {has}"
-            );
+            assert!(has == had || has >= had + least || has == vm.limits.1, "{had} → {has}");
         }
     }
 }
@@ -70,8 +65,7 @@ fn with_morning_peak() -> Vm {
     (vm.now, vm.interval) = (Moment::default(), Duration::from_secs(60));
     (vm.allocation, vm.settings.predict) = (8192.0, true);
     let need = |quarter| Size(if quarter % 96 == 36 { 6000.0 } else { 2000.0 });
-    vm.policy
-        .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, need(quarter))));
+    vm.policy.learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, need(quarter))));
     vm
 }
 
@@ -99,8 +93,7 @@ fn an_expected_need_that_fits_the_lowest_cpu_limit_causes_no_scale_up() {
     let mut vm = Vm::new(PolicyKind::Adaptive, Resource::Cpu);
     (vm.now, vm.settings.predict) = (Moment::default(), true);
     (vm.allocation, vm.limits, vm.overhead) = (0.5, (0.5, 8.0, 0.1), 0.2);
-    vm.policy
-        .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(0.35))));
+    vm.policy.learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, Size(0.35))));
     assert_eq!(vm.tick(0.35, false).amount, Size(0.5));
 }
 
@@ -120,20 +113,15 @@ fn a_shrink_waits_in_the_half_hour_before_an_expected_peak() {
 #[test]
 fn a_vm_does_not_shrink_to_a_size_that_its_expected_peak_would_fill() {
     // Without the forecast, the VMs would shrink to 1 core and to 3776 MiB at about 08:50.
-    for (resource, has, usual, peak, minutes_before) in [
-        (Resource::Cpu, 2.0, 0.2, 1.0, 70),
-        (Resource::Memory, 4608.0, 3000.0, 3500.0, 190),
-    ] {
+    for (resource, has, usual, peak, minutes_before) in
+        [(Resource::Cpu, 2.0, 0.2, 1.0, 70), (Resource::Memory, 4608.0, 3000.0, 3500.0, 190)]
+    {
         let mut vm = Vm::new(PolicyKind::Adaptive, resource);
         vm.now = Moment::default() + Duration::from_secs((9 * 60 - minutes_before) * 60);
         (vm.interval, vm.allocation, vm.settings.predict) = (Duration::from_secs(60), has, true);
         let need = |quarter| Size(if quarter % 96 == 36 { peak } else { usual });
-        vm.policy
-            .learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, need(quarter))));
-        assert!(
-            (0..minutes_before).all(|_| vm.live(usual) == has),
-            "{resource}"
-        );
+        vm.policy.learn_peaks((0..3 * 96).map(|quarter| (quarter * 900, need(quarter))));
+        assert!((0..minutes_before).all(|_| vm.live(usual) == has), "{resource}");
         assert!((0..30).any(|_| vm.live(usual) < has), "{resource}");
     }
 }
@@ -143,12 +131,7 @@ fn a_vm_that_is_kept_for_an_expected_peak_can_be_reduced() {
     let mut vm = with_morning_peak();
     vm.now = vm.now + Duration::from_secs((5 * 60 + 40) * 60);
     let at_ten_to_nine = (0..190).map(|_| vm.tick(2000.0, false)).last().unwrap();
-    let Want {
-        amount,
-        enough,
-        reason,
-        ..
-    } = at_ten_to_nine;
+    let Want { amount, enough, reason, .. } = at_ten_to_nine;
     assert!(matches!(reason, Reason::PeakAhead { .. }), "{reason:?}");
     assert_eq!((amount.0, enough.0), (8192.0, 2512.0));
 }
@@ -183,9 +166,6 @@ fn the_outlook_names_the_size_that_an_expected_peak_keeps() {
         (vm.now, vm.allocation) = (vm.now + Duration::from_secs((5 * 60 + 44) * 60), has);
         let announced = vm.tick(2000.0, false).outlook.unwrap().shrink;
         let made = (0..190).map(|_| vm.live(2000.0)).find(|size| *size < has);
-        assert_eq!(
-            (announced.map(|next| next.to.value()), made),
-            (expected, expected)
-        );
+        assert_eq!((announced.map(|next| next.to.value()), made), (expected, expected));
     }
 }

@@ -149,11 +149,7 @@ fn with_every_policy_a_vcpu_that_runs_or_waits_all_the_time_is_full() {
         (vm.allocation, vm.waiting) = (1.0, Some(0.3));
         let want = (0..60).map(|_| vm.tick(0.7, false)).last().unwrap();
         let (usage, waiting) = (cores(0.7), cores(0.3));
-        assert_eq!(
-            want.reason,
-            Reason::WaitsForCpu { usage, waiting },
-            "{kind}"
-        );
+        assert_eq!(want.reason, Reason::WaitsForCpu { usage, waiting }, "{kind}");
         assert!(want.amount >= Size(2.0), "{kind}");
     }
 }
@@ -212,11 +208,7 @@ fn the_maximum_is_not_called_enough_for_a_need_above_it() {
         for (used, enough) in [(3.0, Some(cores(4.0))), (6.0, None)] {
             let mut vm = Vm::new(kind, Resource::Cpu);
             vm.limits.1 = 4.0;
-            assert_eq!(
-                vm.tick(used, false).outlook.unwrap().upper,
-                enough,
-                "{kind}"
-            );
+            assert_eq!(vm.tick(used, false).outlook.unwrap().upper, enough, "{kind}");
         }
     }
 }

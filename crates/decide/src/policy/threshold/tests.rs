@@ -32,11 +32,7 @@ fn after_sample(
     allocation: f64,
 ) -> f64 {
     let now = Moment::from_millis(second * 1000);
-    let usage = [Sample {
-        at: now,
-        span: Duration::from_secs(seconds),
-        value: Size(usage),
-    }];
+    let usage = [Sample { at: now, span: Duration::from_secs(seconds), value: Size(usage) }];
     seen_by(policy, settings, now, &usage, allocation)
 }
 
@@ -47,10 +43,7 @@ fn seen_by(
     usage: &[Sample],
     allocation: f64,
 ) -> f64 {
-    policy
-        .want(&observation(settings, now, usage, allocation))
-        .amount
-        .0
+    policy.want(&observation(settings, now, usage, allocation)).amount.0
 }
 
 fn observation<'a>(
@@ -97,10 +90,7 @@ fn a_burst_of_a_second_is_no_reason_to_grow() {
     let mut rule = RULE;
     rule.damping.down = Duration::ZERO;
     for (second, usage, wanted) in [(1, 2.0, 4.0), (2, 2.0, 4.0), (3, 4.0, 4.0), (4, 2.0, 4.0)] {
-        assert_eq!(
-            after_sample(&mut policy, &rule, second, 1, usage, 4.0),
-            wanted
-        );
+        assert_eq!(after_sample(&mut policy, &rule, second, 1, usage, 4.0), wanted);
     }
     // Two busy seconds of the last three are more than a burst.
     assert_eq!(after_sample(&mut policy, &rule, 5, 1, 4.0, 4.0), 5.0);
@@ -141,26 +131,15 @@ fn usage_under_the_previous_size_does_not_count_for_the_new_size() {
 fn a_vm_that_is_under_pressure_grows_without_waiting_for_a_mean() {
     let mut policy = Threshold::default();
     let now = Moment::from_millis(1000);
-    let usage = [Sample {
-        at: now,
-        span: Duration::from_secs(1),
-        value: Size(1.0),
-    }];
-    let seen = Observation {
-        under_pressure: true,
-        ..observation(&RULE, now, &usage, 1.0)
-    };
+    let usage = [Sample { at: now, span: Duration::from_secs(1), value: Size(1.0) }];
+    let seen = Observation { under_pressure: true, ..observation(&RULE, now, &usage, 1.0) };
     assert_eq!(policy.want(&seen).amount.0, 5.0);
 }
 
 #[test]
 fn a_throttled_vm_below_the_threshold_grows_because_it_is_throttled() {
     let now = Moment::from_millis(1000);
-    let usage = [Sample {
-        at: now,
-        span: Duration::from_secs(1),
-        value: Size(0.3),
-    }];
+    let usage = [Sample { at: now, span: Duration::from_secs(1), value: Size(0.3) }];
     let held_back = Percent::whole(33);
     let seen = Observation {
         under_pressure: true,
@@ -180,10 +159,8 @@ fn the_throttling_by_the_old_limit_does_not_lead_to_the_next_scale_up() {
         let at = Moment::from_millis(second * 1000);
         let (span, value) = (Duration::from_secs(1), Size(usage));
         let usage = [Sample { at, span, value }];
-        let seen = Observation {
-            under_pressure: true,
-            ..observation(&RULE, at, &usage, allocation)
-        };
+        let seen =
+            Observation { under_pressure: true, ..observation(&RULE, at, &usage, allocation) };
         policy.want(&seen).amount.0
     };
     assert_eq!(throttled(1, 1.0, 1.0), 5.0);
@@ -266,11 +243,7 @@ fn a_size_is_enough_if_the_usage_of_ten_minutes_stays_within_its_threshold() {
     let mut policy = Threshold::default();
     let enough = |policy: &mut Threshold, second: i64, used: f64, under_pressure: bool| {
         let now = Moment::from_millis(second * 1000);
-        let usage = [Sample {
-            at: now,
-            span: Duration::from_secs(5),
-            value: Size(used),
-        }];
+        let usage = [Sample { at: now, span: Duration::from_secs(5), value: Size(used) }];
         let mut seen = observation(&RULE, now, &usage, 10.0);
         seen.under_pressure = under_pressure;
         policy.want(&seen).enough.0

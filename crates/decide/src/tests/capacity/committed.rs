@@ -13,10 +13,7 @@ fn committed_memory_is_not_committed_twice() {
     let mut harness = Harness::with_vms([idle, hungry]);
     harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     harness.snapshot.host.memory_available = Reading::known(Mib::gib(14), NOW, Source::Proc);
-    assert!(matches!(
-        harness.reason(102, Resource::Memory),
-        Reason::HostFull { .. }
-    ));
+    assert!(matches!(harness.reason(102, Resource::Memory), Reason::HostFull { .. }));
     harness.vm(101).memory.resident = Reading::known(Mib::gib(12), NOW, Source::Cgroup);
     assert!(!harness.tick().changes.is_empty());
 }
@@ -26,12 +23,7 @@ fn the_resources_of_a_running_change_are_not_committed_twice() {
     let mut harness = Harness::with_vms([vm(101), vm(102)]);
     harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     for (id, method, from, to) in [
-        (
-            101,
-            Method::Balloon,
-            Amount::Memory(Mib::gib(4)),
-            Amount::Memory(Mib::gib(12)),
-        ),
+        (101, Method::Balloon, Amount::Memory(Mib::gib(4)), Amount::Memory(Mib::gib(12))),
         (102, Method::Vcpus, Amount::vcpus(2), Amount::vcpus(6)),
     ] {
         harness.vm(id).running_changes = vec![RunningChange { method, from, to }];
@@ -56,10 +48,7 @@ fn the_resources_of_a_running_change_are_not_committed_twice() {
     harness.vm(101).memory.balloon.actual = Reading::known(Mib::gib(12), NOW, Source::Qemu);
     harness.vm(101).running_changes.clear();
     let text = harness.reason(103, Resource::Memory).to_string();
-    assert!(
-        text.ends_with("(0 MiB free; 8 GiB committed to VMs)"),
-        "{text}"
-    );
+    assert!(text.ends_with("(0 MiB free; 8 GiB committed to VMs)"), "{text}");
     harness.vm(102).running_changes.clear();
     assert_ne!(harness.tick().changes, []);
 }
@@ -71,10 +60,7 @@ fn a_vm_with_unknown_readings_counts_with_the_most_memory_that_it_may_use() {
     hungry.memory.need = memory_need(4000);
     let refused = |silent: &VmView, left: Mib| {
         let mut harness = nearly_full([silent.clone(), hungry.clone()], left);
-        matches!(
-            harness.reason(101, Resource::Memory),
-            Reason::HostFull { .. }
-        )
+        matches!(harness.reason(101, Resource::Memory), Reason::HostFull { .. })
     };
     assert!(!refused(&silent, Mib::gib(4)));
     silent.memory.balloon.actual = Reading::unknown("QEMU is busy");
@@ -91,10 +77,7 @@ fn a_vm_with_unknown_readings_counts_with_the_most_memory_that_it_may_use() {
     silent.power = Power::Stopped;
     assert!(!refused(&silent, Mib::gib(4)));
     (silent.unreadable, silent.power) = (Some("EIO".into()), Power::Unknown("EIO".into()));
-    assert!(
-        !refused(&silent, Mib::gib(4)),
-        "it is counted with those that are not selected"
-    );
+    assert!(!refused(&silent, Mib::gib(4)), "it is counted with those that are not selected");
 }
 
 #[test]
@@ -103,10 +86,7 @@ fn the_allocations_of_unselected_vms_count_as_committed() {
     hungry.memory.need = memory_need(4000);
     let mut harness = nearly_full([hungry], Mib::gib(4));
     assert_ne!(harness.tick().changes, []);
-    let mut others = Unselected {
-        cores: Cores::whole(8),
-        untouched: Mib::gib(4),
-    };
+    let mut others = Unselected { cores: Cores::whole(8), untouched: Mib::gib(4) };
     let known = |others| Reading::known(others, NOW, Source::ConfigFile);
     harness.snapshot.host.unselected = known(others);
     assert_eq!(harness.tick().changes, []);

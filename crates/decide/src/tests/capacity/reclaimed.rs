@@ -19,9 +19,7 @@ fn calm_on_a_full_node(resident: Mib) -> Harness {
 /// The changes by which guests give up memory in the next `seconds`.
 fn given_up(harness: &mut Harness, seconds: u64) -> Vec<Change> {
     let changes = (0..seconds / TICK.as_secs()).flat_map(|_| harness.step().changes);
-    changes
-        .filter(|change| matches!(change.reason, Reason::ReclaimedForNode { .. }))
-        .collect()
+    changes.filter(|change| matches!(change.reason, Reason::ReclaimedForNode { .. })).collect()
 }
 
 #[test]
@@ -41,11 +39,8 @@ fn memory_that_a_vm_has_not_touched_counts_and_goes_in_one_change() {
 fn container(id: u32, limit: u32, used: f64) -> VmView {
     let mut container = vm(id);
     container.can = Capabilities::none("it is a container");
-    container.can.container = [(
-        Method::ContainerCpuLimit,
-        fixture::now(Amount::vcpus(1), Amount::vcpus(8)),
-    )]
-    .into();
+    container.can.container =
+        [(Method::ContainerCpuLimit, fixture::now(Amount::vcpus(1), Amount::vcpus(8)))].into();
     container.container = Some(ContainerView::default());
     container.cpu.vcpus = Reading::known(8, NOW, Source::Cgroup);
     container.cpu.limit = Reading::known(Some(Cores::whole(limit)), NOW, Source::Cgroup);

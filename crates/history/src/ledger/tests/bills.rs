@@ -35,8 +35,7 @@ impl World {
 /// The core-hours of each customer.
 fn hours(ledger: &Ledger) -> Vec<(Option<&str>, i64)> {
     let all = ledger.customers.iter();
-    all.map(|one| (one.name.as_deref(), one.total.used.core_ms / HOUR))
-        .collect()
+    all.map(|one| (one.name.as_deref(), one.total.used.core_ms / HOUR)).collect()
 }
 
 #[test]
@@ -47,10 +46,7 @@ fn pools_and_tags_count_as_they_were_at_the_time() {
     world.run(2, None, &["autoscale"]);
     let mut bill = world.ledger(DECEMBER, None);
     bill.group(CustomerKey::Pool, &[]);
-    assert_eq!(
-        hours(&bill),
-        [(Some("lab"), 5), (Some("shop"), 30), (None, 2)]
-    );
+    assert_eq!(hours(&bill), [(Some("lab"), 5), (Some("shop"), 30), (None, 2)]);
     assert_eq!(bill.notes, [""; 0]);
     let csv = bill.csv(Some(CustomerKey::Pool));
     assert_eq!(
@@ -71,14 +67,10 @@ fn a_moved_guest_is_joined_and_a_missing_node_is_named() {
     world.run(3, Some("shop"), &[]);
     world.settings.ledger.currency = Some("EUR".to_owned());
     let mut bill = world.ledger(DECEMBER, None);
-    let json = serde_json::to_string(&bill)
-        .unwrap()
-        .replace("pve1", "pve2");
+    let json = serde_json::to_string(&bill).unwrap().replace("pve1", "pve2");
     bill.add(Ok(serde_json::from_str(&json).unwrap()));
     assert!(!bill.has_lost_time());
-    bill.add(Ok(
-        serde_json::from_str(&json.replace("EUR", "CHF")).unwrap()
-    ));
+    bill.add(Ok(serde_json::from_str(&json.replace("EUR", "CHF")).unwrap()));
     bill.add(Err(UnansweredNode {
         node: "pve3".parse().unwrap(),
         why: "it is offline".to_owned(),
@@ -88,10 +80,7 @@ fn a_moved_guest_is_joined_and_a_missing_node_is_named() {
     let guests = &bill.customers[0].guests;
     assert_eq!((guests.len(), guests[0].nodes.len()), (1, 2));
     assert!(bill.has_lost_time() && bill.notes[0].contains("CHF"));
-    assert!(
-        bill.csv(None)
-            .contains("it lacks node pve3 (it is offline)")
-    );
+    assert!(bill.csv(None).contains("it lacks node pve3 (it is offline)"));
 }
 
 #[test]
@@ -104,10 +93,7 @@ fn a_guest_that_runs_on_without_being_managed_has_a_line_and_a_note() {
     }
     world.pass(9 * HOUR);
     let Ledger { total, lines, .. } = world.ledger(DECEMBER, None);
-    assert_eq!(
-        (total.seconds, total.unmanaged, total.unseen),
-        (7200, 18_000, 0)
-    );
+    assert_eq!((total.seconds, total.unmanaged, total.unseen), (7200, 18_000, 0));
     assert_eq!((lines.len(), total.used.core_ms / HOUR), (2, 2));
 }
 
@@ -130,11 +116,7 @@ fn a_late_or_damaged_ledger_says_so_on_each_bill_that_it_affects() {
     world.run(30, None, &[]);
     let late = world.ledger(DECEMBER, None);
     assert!(late.notes[0].contains("begins at") && !late.has_lost_time());
-    fs::write(
-        world.dir.path().join("ledger.db.damaged-2026-12-31T075959"),
-        "",
-    )
-    .unwrap();
+    fs::write(world.dir.path().join("ledger.db.damaged-2026-12-31T075959"), "").unwrap();
     for month in [date(2026, 11, 1), DECEMBER] {
         let bill = world.ledger(month, Some(vm()));
         assert!(bill.notes[0].contains("was damaged") && bill.has_lost_time());
@@ -168,10 +150,7 @@ fn the_ledger_of_a_release_keeps_its_sums_and_gets_the_first_recorded_pool() {
     fs::copy(released, &path).unwrap();
     world.reader = Reader::open(&path).unwrap();
     let before = world.ledger(DECEMBER, None);
-    assert_eq!(
-        (before.lines.len(), before.total.used.core_ms),
-        (9, 5_098_797)
-    );
+    assert_eq!((before.lines.len(), before.total.used.core_ms), (9, 5_098_797));
     world.open(&path);
     world.run(1, Some("shop"), &[]);
     let mut after = world.ledger(DECEMBER, None);

@@ -21,59 +21,19 @@ fn days(zone: &str, first: Date, hours: i64, set: Option<(i64, i64)>) -> Vec<(St
     let ledger = world.ledger(first, Some(vm()));
     assert_eq!(ledger.total.unseen, 0, "{ledger:?}");
     let hours = |line: &Line| line.total.used.core_ms as f64 / HOUR as f64;
-    ledger
-        .lines
-        .iter()
-        .map(|line| (line.from.to_string(), hours(line)))
-        .collect()
+    ledger.lines.iter().map(|line| (line.from.to_string(), hours(line))).collect()
 }
 
 #[test]
 fn daylight_saving_time_and_a_clock_that_is_set_neither_add_nor_lose_hours() {
     let vienna = "Europe/Vienna";
     let table = [
-        (
-            "an ordinary day",
-            vienna,
-            date(2026, 12, 1),
-            None,
-            vec![24.0, 24.0],
-        ),
-        (
-            "clocks put forward",
-            vienna,
-            date(2026, 3, 29),
-            None,
-            vec![23.0, 24.0, 1.0],
-        ),
-        (
-            "clocks put back",
-            vienna,
-            date(2026, 10, 25),
-            None,
-            vec![25.0, 23.0],
-        ),
-        (
-            "a zone with half hours",
-            "Asia/Kolkata",
-            date(2026, 12, 1),
-            None,
-            vec![24.0, 24.0],
-        ),
-        (
-            "set forward at 10:00",
-            vienna,
-            date(2026, 12, 1),
-            Some((10, 2)),
-            vec![22.0, 24.0, 2.0],
-        ),
-        (
-            "set back at 10:00",
-            vienna,
-            date(2026, 12, 1),
-            Some((10, -3)),
-            vec![27.0, 21.0],
-        ),
+        ("an ordinary day", vienna, date(2026, 12, 1), None, vec![24.0, 24.0]),
+        ("clocks put forward", vienna, date(2026, 3, 29), None, vec![23.0, 24.0, 1.0]),
+        ("clocks put back", vienna, date(2026, 10, 25), None, vec![25.0, 23.0]),
+        ("a zone with half hours", "Asia/Kolkata", date(2026, 12, 1), None, vec![24.0, 24.0]),
+        ("set forward at 10:00", vienna, date(2026, 12, 1), Some((10, 2)), vec![22.0, 24.0, 2.0]),
+        ("set back at 10:00", vienna, date(2026, 12, 1), Some((10, -3)), vec![27.0, 21.0]),
         (
             "set forward over midnight",
             vienna,
@@ -128,13 +88,7 @@ fn a_period_across_months_has_the_sum_of_its_days_only() {
     };
     let hours = |of: &Total| of.used.core_ms / HOUR;
     let all = ledger(None).unwrap();
-    assert_eq!(
-        (all.lines.len(), hours(&all.total), all.month),
-        (1, 48, None)
-    );
+    assert_eq!((all.lines.len(), hours(&all.total), all.month), (1, 48, None));
     let days = ledger(Some(vm())).unwrap().lines;
-    assert_eq!(
-        days.iter().map(|day| hours(&day.total)).collect::<Vec<_>>(),
-        [24, 24]
-    );
+    assert_eq!(days.iter().map(|day| hours(&day.total)).collect::<Vec<_>>(), [24, 24]);
 }

@@ -36,19 +36,11 @@ fn minute(t: i64, vms: u32) -> Batch {
             limits: [Some(1000), Some(8000), Some(1024), Some(16_384)],
         }
     };
-    Batch {
-        t,
-        rows: (101..101 + vms).map(|vm| (guest(vm), row(vm))).collect(),
-    }
+    Batch { t, rows: (101..101 + vms).map(|vm| (guest(vm), row(vm))).collect() }
 }
 
 fn page(now: i64, segments: Vec<Segment>) -> Page {
-    Page {
-        now: Moment::from_millis(now),
-        zone: Zone::default(),
-        segments,
-        first: false,
-    }
+    Page { now: Moment::from_millis(now), zone: Zone::default(), segments, first: false }
 }
 
 /// A segment that begins at `t` milliseconds.
@@ -75,11 +67,8 @@ fn damaged(directory: &Path) -> Vec<String> {
 #[tokio::test]
 async fn a_damaged_database_is_renamed_and_reported_once_and_a_newer_one_is_not_changed() {
     let (_dir, path) = file();
-    fs::write(
-        &path,
-        "this is no database, and long enough to be taken for one".repeat(100),
-    )
-    .unwrap();
+    fs::write(&path, "this is no database, and long enough to be taken for one".repeat(100))
+        .unwrap();
     let mut recorder = Recorder::start(path.clone()).unwrap();
     let mut events = Vec::new();
     for step in 0..60_000 {
@@ -92,26 +81,18 @@ async fn a_damaged_database_is_renamed_and_reported_once_and_a_newer_one_is_not_
     }
     // With paused time, the time limit of the stop cannot expire while it waits for the disk.
     tokio::time::pause();
-    recorder
-        .stop(Moment::from_millis(0), MOST, &Zone::default())
-        .await;
+    recorder.stop(Moment::from_millis(0), MOST, &Zone::default()).await;
     let [Err(why), Ok(())] = &events[..] else {
         panic!("{events:?}");
     };
-    assert!(
-        why.contains("renamed to") && why.contains("history.db.damaged"),
-        "{why}"
-    );
+    assert!(why.contains("renamed to") && why.contains("history.db.damaged"), "{why}");
     assert!(Reader::open(&path).is_ok());
 
     let db = rusqlite::Connection::open(&path).unwrap();
     db.pragma_update(None, "user_version", 99).unwrap();
     drop(db);
     let error = Store::open(&path, 0).unwrap_err();
-    assert!(
-        !error.is_damage() && error.to_string().contains("newer version"),
-        "{error}"
-    );
+    assert!(!error.is_damage() && error.to_string().contains("newer version"), "{error}");
     assert!(matches!(Reader::open(&path), Err(HistoryError::Newer(_))));
 }
 
@@ -121,9 +102,8 @@ fn a_damaged_page_of_old_rows_is_found_when_the_agent_starts() {
     let store = Store::open(&path, 0).unwrap();
     let query =
         "SELECT rootpage, page_size FROM sqlite_schema, pragma_page_size WHERE name = 'day'";
-    let (page, size): (u32, u32) = (store.db)
-        .query_row(query, [], |row| Ok((row.get(0)?, row.get(1)?)))
-        .unwrap();
+    let (page, size): (u32, u32) =
+        (store.db).query_row(query, [], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();
     drop(store);
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
     let at = u64::from(page - 1) * u64::from(size);

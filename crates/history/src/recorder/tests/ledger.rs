@@ -18,16 +18,8 @@ fn the_ledger_counts_the_allocation_of_running_vms_of_this_node() {
     let cases: [Case; 10] = [
         ("running", |_| {}, Some([Some(2000), MEMORY])),
         ("stopped", |vm| vm.power = Power::Stopped, None),
-        (
-            "suspended",
-            |vm| vm.power = Power::Suspended("paused".to_owned()),
-            None,
-        ),
-        (
-            "on another node",
-            |vm| vm.owner = "pve2".parse().unwrap(),
-            None,
-        ),
+        ("suspended", |vm| vm.power = Power::Suspended("paused".to_owned()), None),
+        ("on another node", |vm| vm.owner = "pve2".parse().unwrap(), None),
         (
             "unknown whether it runs",
             |vm| vm.power = Power::Unknown("no answer".to_owned()),
@@ -59,16 +51,8 @@ fn the_ledger_counts_the_allocation_of_running_vms_of_this_node() {
             },
             Some([Some(16_000), Some(2048)]),
         ),
-        (
-            "a reading of 10 s",
-            |vm| vcpus(vm, 2, 10),
-            Some([Some(2000), MEMORY]),
-        ),
-        (
-            "a reading of 11 s",
-            |vm| vcpus(vm, 2, 11),
-            Some([None, MEMORY]),
-        ),
+        ("a reading of 10 s", |vm| vcpus(vm, 2, 10), Some([Some(2000), MEMORY])),
+        ("a reading of 11 s", |vm| vcpus(vm, 2, 11), Some([None, MEMORY])),
     ];
     for (what, change, expected) in cases {
         let mut vm = vm(101);
@@ -82,17 +66,9 @@ fn the_resource_use_is_unknown_while_the_database_cannot_be_written() {
     let (_dir, path) = file();
     let zone = Zone::default();
     let mut meter = Meter::default();
-    let now = ClockTimes {
-        steady: 0,
-        wall: NOW.as_millis(),
-    };
+    let now = ClockTimes { steady: 0, wall: NOW.as_millis() };
     meter.record(now, LONGEST, &zone, seen(&vm(101)).into_iter().collect());
-    let page = Page {
-        now: NOW,
-        zone,
-        segments: meter.take_changed_segments(),
-        first: true,
-    };
+    let page = Page { now: NOW, zone, segments: meter.take_changed_segments(), first: true };
     let mut writer = Writer::new(path.clone());
     writer.page = Some(page.clone());
     writer.write(MOST).unwrap();

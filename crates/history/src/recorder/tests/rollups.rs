@@ -6,10 +6,7 @@ use super::*;
 fn minutes_until(path: &Path, end: i64) -> impl FnMut(i64) {
     let mut store = Store::open(path, 0).unwrap();
     let guest = Guest::new(id(101), GuestKind::Qemu, None, &VmName::new("web"));
-    let minute = move |t| Batch {
-        t,
-        rows: vec![(guest.clone(), usage(1000))],
-    };
+    let minute = move |t| Batch { t, rows: vec![(guest.clone(), usage(1000))] };
     let minutes: Vec<Batch> = (0..end).step_by(60).map(&minute).collect();
     store.add(&minutes, MOST).unwrap();
     move |t| store.add(&[minute(t)], MOST).unwrap()
@@ -64,10 +61,7 @@ fn a_lower_size_limit_shrinks_the_file_at_the_end_of_the_day_and_keeps_the_days(
     let mut store = Store::open(&path, 0).unwrap();
     let name = VmName::new("web");
     let guest = |vm| Guest::new(id(vm), GuestKind::Qemu, None, &name);
-    let minute = |t| Batch {
-        t,
-        rows: (101..161).map(|vm| (guest(vm), usage(1000))).collect(),
-    };
+    let minute = |t| Batch { t, rows: (101..161).map(|vm| (guest(vm), usage(1000))).collect() };
     let end = 16 * 86_400;
     let hours: Vec<Batch> = (0..end).step_by(3600).map(minute).collect();
     store.add(&hours, MOST).unwrap();

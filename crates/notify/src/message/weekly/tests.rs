@@ -22,11 +22,7 @@ fn id(vm: u32) -> VmId {
 fn guest(vm: u32, name: &str) -> WeekGuest {
     WeekGuest {
         vmid: id(vm),
-        kind: if vm < 200 {
-            GuestKind::Qemu
-        } else {
-            GuestKind::Lxc
-        },
+        kind: if vm < 200 { GuestKind::Qemu } else { GuestKind::Lxc },
         name: VmName::new(name),
         node: node(),
     }
@@ -82,10 +78,7 @@ fn week(name: &str) -> Week {
         from: AT - WEEK,
         cluster: Some("lab".to_owned()),
         nodes: vec![node(), "pve2".parse().unwrap()],
-        missing: vec![MissingNode {
-            node: "pve3".parse().unwrap(),
-            why: NoFigures::NoAgent,
-        }],
+        missing: vec![MissingNode { node: "pve3".parse().unwrap(), why: NoFigures::NoAgent }],
         guests: 38,
         newly_starved: vec![starved, killed],
         more_newly_starved: Vec::new(),
@@ -114,13 +107,7 @@ fn week(name: &str) -> Week {
 }
 
 fn message(week: Week) -> Message {
-    Message::of_event(
-        &weekly(week),
-        &node(),
-        &TimeZone::UTC,
-        &Templates::default(),
-    )
-    .unwrap()
+    Message::of_event(&weekly(week), &node(), &TimeZone::UTC, &Templates::default()).unwrap()
 }
 
 fn shown(message: &Message) -> String {
@@ -138,12 +125,7 @@ fn the_summary_of_a_cluster() {
 
 #[test]
 fn the_summary_of_a_quiet_single_node() {
-    let week = Week {
-        from: AT - WEEK,
-        nodes: vec![node()],
-        guests: 19,
-        ..Week::default()
-    };
+    let week = Week { from: AT - WEEK, nodes: vec![node()], guests: 19, ..Week::default() };
     insta::assert_snapshot!("quiet", shown(&message(week)));
 }
 
@@ -156,10 +138,7 @@ fn a_webhook_gets_the_figures_and_the_spool_reads_them_back() {
     assert_eq!(event["memory"]["freed_mib"], 17 * 1024);
     assert_eq!(event["failover"]["nodes"][0]["ha"]["answer"], "no");
     assert_eq!(event["missing"][0]["why"], "no_agent");
-    assert_eq!(
-        serde_json::from_value(event.clone()).ok(),
-        Some(weekly(week("erp")))
-    );
+    assert_eq!(serde_json::from_value(event.clone()).ok(), Some(weekly(week("erp"))));
 }
 
 #[test]
@@ -167,8 +146,5 @@ fn the_name_of_a_guest_stays_text() {
     let plain = message(week("erp"));
     let hostile = message(week("<img src=x>\r\nBcc: a@example.com{{ 7*7 }}"));
     assert!(hostile.html.contains("&lt;img src=x&gt;") && !hostile.html.contains("<img"));
-    assert_eq!(
-        shown(&hostile).lines().count(),
-        shown(&plain).lines().count()
-    );
+    assert_eq!(shown(&hostile).lines().count(), shown(&plain).lines().count());
 }

@@ -35,10 +35,7 @@ fn a_server_that_asks_for_patience_gets_it_within_reason() {
     };
     harness.later(3 * SECOND).sent();
     harness.answer(&asks(120));
-    assert_eq!(
-        harness.queue.next(harness.now),
-        Next::At(harness.now + 120 * SECOND)
-    );
+    assert_eq!(harness.queue.next(harness.now), Next::At(harness.now + 120 * SECOND));
     harness.later(120 * SECOND).sent();
     harness.answer(&asks(1_000_000));
     let Next::At(moment) = harness.queue.next(harness.now) else {
@@ -71,10 +68,7 @@ fn a_failing_channel_is_reported_once_and_its_recovery_once() {
         news.extend(harness.answer(&SendResult::retry("cannot be reached", false)));
         harness.later(Duration::from_secs(3600)).sent();
     }
-    assert_eq!(
-        news,
-        [HealthChange::Failing("cannot be reached".to_owned())]
-    );
+    assert_eq!(news, [HealthChange::Failing("cannot be reached".to_owned())]);
     let news = harness.answer(&SendResult::Delivered);
     assert_eq!(news, Some(HealthChange::Works(harness.now - start)));
 }

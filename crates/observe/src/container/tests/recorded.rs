@@ -15,17 +15,11 @@ fn readings(name: &str) -> Vec<(Duration, ContainerMemory)> {
     let read = |row: &str| {
         let row = BTreeMap::from_iter(heading.split(',').zip(row.split(',')));
         let lines = |prefix: &str| -> String {
-            let own = row
-                .iter()
-                .filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, value)));
+            let own =
+                row.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, value)));
             own.map(|(key, value)| format!("{key} {value}\n")).collect()
         };
-        for file in [
-            "memory.max",
-            "memory.high",
-            "memory.current",
-            "memory.swap.current",
-        ] {
+        for file in ["memory.max", "memory.high", "memory.current", "memory.swap.current"] {
             container.write(file, row[file]);
         }
         container.write("memory.stat", &lines(""));
@@ -36,10 +30,7 @@ fn readings(name: &str) -> Vec<(Duration, ContainerMemory)> {
             &format!("some avg10=0.00 avg60=0.00 avg300=0.00 total={stalled}\n"),
         );
         let memory = ContainerCgroup::new(&container.layout(), container.vm).memory();
-        (
-            Duration::from_secs_f64(row["time_s"].parse().unwrap()),
-            memory.unwrap(),
-        )
+        (Duration::from_secs_f64(row["time_s"].parse().unwrap()), memory.unwrap())
     };
     rows.lines().map(read).collect()
 }
@@ -75,11 +66,7 @@ fn ordinary_work_is_no_pressure_however_often_it_is_read() {
         let readings = readings(name);
         for step in [1, 2, 5, 10] {
             for first in 0..step {
-                assert_eq!(
-                    first_shortage(&readings, first, step),
-                    None,
-                    "{name}, every {step} s"
-                );
+                assert_eq!(first_shortage(&readings, first, step), None, "{name}, every {step} s");
             }
         }
     }

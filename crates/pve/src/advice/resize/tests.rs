@@ -8,15 +8,8 @@ const DIMMS: &str = "ostype: l26\nnuma: 1\nhotplug: cpu,memory\n";
 const HELD: &str = "memory: 6144\nballoon: 4096\nshares: 0\n";
 
 fn places() -> StartNodes {
-    let limits = DimmLimits {
-        address_bits: Some(46),
-        vhost_regions: Some(64),
-        is_arm: false,
-    };
-    let node = |cpus| StartNode {
-        cpus: Some(cpus),
-        limits,
-    };
+    let limits = DimmLimits { address_bits: Some(46), vhost_regions: Some(64), is_arm: false };
+    let node = |cpus| StartNode { cpus: Some(cpus), limits };
     StartNodes {
         virtio_mem: Default::default(),
         cpus_elsewhere: Default::default(),
@@ -42,16 +35,8 @@ fn the_coupled_options_follow_the_size() {
         ("memory: 8192", mib(2048), "memory=2048"),
         ("memory: 8192\nballoon: 0", mib(2048), "memory=2048"),
         ("memory: 8192\nballoon: 1024", mib(2048), "memory=2048"),
-        (
-            "memory: 8192\nballoon: 4096",
-            mib(2048),
-            "memory=2048 balloon=2048",
-        ),
-        (
-            "memory: 2048\nballoon: 2048",
-            mib(4096),
-            "memory=4096 balloon=4096",
-        ),
+        ("memory: 8192\nballoon: 4096", mib(2048), "memory=2048 balloon=2048"),
+        ("memory: 2048\nballoon: 2048", mib(4096), "memory=4096 balloon=4096"),
         (HELD, mib(2048), "balloon=2048"),
         (HELD, mib(8192), "memory=8192 balloon=8192"),
         ("cores: 2\nsockets: 2", cpus(7), "cores=4"),
@@ -83,11 +68,7 @@ fn a_size_with_which_the_vm_might_not_start_has_a_reason() {
         (huge, mib(2560), Some("not a multiple of its huge pages")),
         (huge, mib(16_384), Some("more huge pages")),
         ("numa: 1\nsockets: 3\n", mib(2048), Some("split evenly")),
-        (
-            "numa: 1\nnuma0: cpus=0,memory=8192\n",
-            mib(2048),
-            Some("topology"),
-        ),
+        ("numa: 1\nnuma0: cpus=0,memory=8192\n", mib(2048), Some("topology")),
         (backend, mib(2048), Some("its `args`")),
         ("args: -smp 1\n", Amount::vcpus(2), Some("its `args`")),
         ("cpu: kvm32\n", mib(16_384), Some("with more memory")),

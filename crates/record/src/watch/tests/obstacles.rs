@@ -39,12 +39,8 @@ impl Node {
         let mut events = Vec::new();
         for _ in 0..minutes * 12 {
             self.snapshot = with_methods(later(self.snapshot.clone(), TICK * 5));
-            let plan = decide::plan(
-                &self.snapshot,
-                &mut self.learned,
-                &self.settings,
-                self.snapshot.at,
-            );
+            let plan =
+                decide::plan(&self.snapshot, &mut self.learned, &self.settings, self.snapshot.at);
             events.extend(self.tracker.events(&self.snapshot, &plan, &self.settings));
         }
         self.log.extend(events.iter().cloned());
@@ -89,10 +85,7 @@ fn the_agent_takes_no_blame_for_a_calm_vm_or_for_the_configured_size() {
 fn a_balloon_that_stays_inflated_in_a_silent_guest_is_reported() {
     let silent: Obstacle = |vm, _| vm.memory.need = Reading::unknown("no statistics");
     let words = "memory below its configured size; the VM may need more than 4 GiB";
-    assert_eq!(
-        Node::with_usage(1.0).events_after(silent, 11, words).len(),
-        1
-    );
+    assert_eq!(Node::with_usage(1.0).events_after(silent, 11, words).len(), 1);
 }
 
 #[test]
@@ -101,21 +94,12 @@ fn another_obstacle_does_not_mean_that_the_node_has_capacity_again() {
     for obstacle in [OBSERVE, OFF, NO_HOTPLUG, unmeasured] {
         let mut node = Node::with_usage(2.0);
         // The node refuses only cores above the configured ones.
-        node.snapshot
-            .vms
-            .values_mut()
-            .for_each(|vm| vm.configured_options.vcpus = Some(2));
-        node.settings
-            .profiles
-            .values_mut()
-            .for_each(|own| own.cpu.max = Some(Cores::whole(8)));
+        node.snapshot.vms.values_mut().for_each(|vm| vm.configured_options.vcpus = Some(2));
+        node.settings.profiles.values_mut().for_each(|own| own.cpu.max = Some(Cores::whole(8)));
         node.snapshot.host.cpu_used = Reading::known(Cores::whole(16), NOW, Source::Proc);
         assert_eq!(node.events_after(|_, _| {}, 2, "too little free").len(), 1);
         let ends = node.events_after(obstacle, 2, "recovered");
-        assert!(
-            ends.len() == 1 && ends[0].contains("for another reason"),
-            "{ends:?}"
-        );
+        assert!(ends.len() == 1 && ends[0].contains("for another reason"), "{ends:?}");
     }
 }
 
@@ -134,10 +118,7 @@ fn a_previous_method_that_does_not_shrink_is_no_problem() {
         vm.cpu.vcpus = Reading::known(8, NOW, Source::Qemu);
         vm.cpu.limit = Reading::known(Some(Cores::whole(4)), NOW, Source::Cgroup);
     };
-    assert_eq!(
-        Node::with_usage(0.1).events_after(previous, 240, "CPU"),
-        [""; 0]
-    );
+    assert_eq!(Node::with_usage(0.1).events_after(previous, 240, "CPU"), [""; 0]);
 }
 
 /// A VM with 2 cores and 4 GiB that the agent has never changed, without CPU hotplug and with a passed-through device.
@@ -145,10 +126,7 @@ fn ordinary_node() -> Node {
     let mut node = Node::with_usage(0.5);
     let shape: Obstacle = |vm, _| {
         vm.set_by_agent.clear();
-        (
-            vm.configured_options.max_vcpus,
-            vm.configured_options.memory,
-        ) = (2, Mib::gib(4));
+        (vm.configured_options.max_vcpus, vm.configured_options.memory) = (2, Mib::gib(4));
         vm.can.vcpus = Capability::blocked_by(CapabilityCause::NoCpuHotplug);
         vm.can.balloon = Capability::blocked_by(CapabilityCause::Passthrough);
     };
@@ -177,33 +155,15 @@ fn an_ordinary_vm_is_no_problem() {
 fn an_ordinary_vm_is_a_problem_if_it_is_under_pressure_or_its_settings_ask_for_a_method() {
     let cases: [(Obstacle, &str); 6] = [
         (BUSY, "can have at most 2 cores"),
-        (
-            |vm, _| vm.memory.need = memory_need(4090),
-            "uses all of its memory",
-        ),
-        (
-            |_, profile| profile.cpu.max = Some(Cores::whole(4)),
-            "`cpu: {method: off}`",
-        ),
-        (
-            |_, profile| profile.cpu.min = Some(Cores::whole(3)),
-            "without CPU hotplug",
-        ),
-        (
-            |_, profile| profile.cpu.method = CpuMethod::Vcpus,
-            "without CPU hotplug",
-        ),
-        (
-            |_, profile| profile.memory.max = Some(Mib::gib(2)),
-            "passed through",
-        ),
+        (|vm, _| vm.memory.need = memory_need(4090), "uses all of its memory"),
+        (|_, profile| profile.cpu.max = Some(Cores::whole(4)), "`cpu: {method: off}`"),
+        (|_, profile| profile.cpu.min = Some(Cores::whole(3)), "without CPU hotplug"),
+        (|_, profile| profile.cpu.method = CpuMethod::Vcpus, "without CPU hotplug"),
+        (|_, profile| profile.memory.max = Some(Mib::gib(2)), "passed through"),
     ];
     for (case, words) in cases {
         let events = ordinary_node().events_after(case, 30, "");
-        assert!(
-            events.len() == 1 && events[0].contains(words),
-            "{words}: {events:?}"
-        );
+        assert!(events.len() == 1 && events[0].contains(words), "{words}: {events:?}");
     }
 }
 
@@ -219,11 +179,7 @@ fn a_restart_repeats_no_problem_and_loses_no_end() {
     let calm: Obstacle = |vm, _| vm.cpu.usage = cpu_usage(0.5);
     assert_eq!(node.events_after(calm, 30, "since its restart").len(), 1);
     node.tracker = ProblemTracker::resume(&node.log);
-    assert_eq!(
-        node.events_after(BUSY, 2, "").len(),
-        1,
-        "a new shortage is reported"
-    );
+    assert_eq!(node.events_after(BUSY, 2, "").len(), 1, "a new shortage is reported");
 }
 
 #[test]
@@ -235,13 +191,9 @@ fn every_obstacle_to_a_failover_is_also_listed_as_failover_with_one_event() {
         (FailoverRisk::Start, &["failover-start", "failover"]),
     ] {
         let mut node = Node::with_usage(0.5);
-        node.tracker
-            .set_problem(Problem::Failover(risk), Some("cannot lose pve1".to_owned()));
+        node.tracker.set_problem(Problem::Failover(risk), Some("cannot lose pve1".to_owned()));
         assert_eq!(node.events_after(|_, _| {}, 2, "cannot lose").len(), 1);
         let problems = node.tracker.lasting_problems();
-        assert_eq!(
-            Vec::from_iter(problems.iter().map(|it| it.what.as_str())),
-            names
-        );
+        assert_eq!(Vec::from_iter(problems.iter().map(|it| it.what.as_str())), names);
     }
 }

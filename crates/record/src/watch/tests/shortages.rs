@@ -7,10 +7,7 @@ use vm_autoscale_model::{MemoryNeed, VirtioMem};
 fn nearly_full() -> Life {
     let mut life = Life::new();
     relieve(&mut life);
-    assert_eq!(
-        life.live(1, |life| guest(life).memory.killed = Some(5)),
-        [""; 0]
-    );
+    assert_eq!(life.live(1, |life| guest(life).memory.killed = Some(5)), [""; 0]);
     life
 }
 
@@ -36,10 +33,7 @@ fn refuse(life: &mut Life) {
         verdict.wanted = Some(Amount::Memory(Mib::gib(6)));
         verdict.is_starved = true;
     };
-    guest(life).memory.need = memory_need(3840).map(|need| MemoryNeed {
-        pressure: true,
-        ..need
-    });
+    guest(life).memory.need = memory_need(3840).map(|need| MemoryNeed { pressure: true, ..need });
 }
 
 fn relieve(life: &mut Life) {
@@ -71,10 +65,7 @@ fn a_refusal_that_ends_in_kills_is_one_warning_with_its_cause_and_its_step() {
     assert_eq!(life.live(1, kill), [""; 0], "the episode lasts");
 
     life.live(901, |_| {});
-    assert_one(
-        &life.live(1, kill),
-        &["rose faster than it could grow", "min: 5GiB"],
-    );
+    assert_one(&life.live(1, kill), &["rose faster than it could grow", "min: 5GiB"]);
 }
 
 #[test]
@@ -96,10 +87,7 @@ fn an_inferred_kill_and_a_rise_during_a_migration_are_named() {
         fills(verdict);
         verdict.has_inferred_kill = true;
     };
-    assert_one(
-        &life.live(1, |_| {}),
-        &["has probably killed a program", "while it migrates"],
-    );
+    assert_one(&life.live(1, |_| {}), &["has probably killed a program", "while it migrates"]);
 }
 
 #[test]

@@ -4,11 +4,7 @@ use super::*;
 /// of the last second in which it waited.
 fn lives(soft: f64, hard: f64, swap: f64, wants: Wants) -> (Memory, f64) {
     let mut memory = Memory::default();
-    let limits = Limits {
-        hard: Some(hard),
-        soft: Some(soft),
-        swap,
-    };
+    let limits = Limits { hard: Some(hard), soft: Some(soft), swap };
     let mut waited = 0.0;
     for second in 0..10 {
         waited = memory.advance(limits, wants, (f64::from(second), 1.0));
@@ -16,13 +12,8 @@ fn lives(soft: f64, hard: f64, swap: f64, wants: Wants) -> (Memory, f64) {
     (memory, waited)
 }
 
-const WANTS: Wants = Wants {
-    anonymous: 200.0,
-    shared: 100.0,
-    files: 400.0,
-    read_once: 0.0,
-    reread: 0.0,
-};
+const WANTS: Wants =
+    Wants { anonymous: 200.0, shared: 100.0, files: 400.0, read_once: 0.0, reread: 0.0 };
 
 #[test]
 fn a_limit_below_the_need_kills_and_one_below_the_cache_makes_it_read_again() {
@@ -41,20 +32,10 @@ fn a_limit_below_the_need_kills_and_one_below_the_cache_makes_it_read_again() {
 #[test]
 fn a_container_occupies_no_more_than_its_limit_in_the_step_of_a_kill() {
     let (mut memory, _) = lives(1000.0, 1008.0, 0.0, WANTS);
-    let limits = Limits {
-        hard: Some(1008.0),
-        soft: Some(1000.0),
-        swap: 0.0,
-    };
-    let leap = Wants {
-        anonymous: 9000.0,
-        ..WANTS
-    };
+    let limits = Limits { hard: Some(1008.0), soft: Some(1000.0), swap: 0.0 };
+    let leap = Wants { anonymous: 9000.0, ..WANTS };
     memory.advance(limits, leap, (10.0, 1.0));
-    assert_eq!(
-        (memory.oom_kills, memory.kept() + memory.cache),
-        (1, 1008.0)
-    );
+    assert_eq!((memory.oom_kills, memory.kept() + memory.cache), (1, 1008.0));
 }
 
 #[test]
@@ -67,13 +48,8 @@ fn the_soft_limit_alone_kills_nothing() {
 /// The column `name` of a recording in `recordings/containers`.
 fn column(recording: &str, name: &str) -> Vec<f64> {
     let mut rows = recording.lines().map(|line| line.split(','));
-    let at = rows
-        .next()
-        .unwrap()
-        .position(|title| title == name)
-        .unwrap();
-    rows.map(|mut row| row.nth(at).unwrap().parse().unwrap())
-        .collect()
+    let at = rows.next().unwrap().position(|title| title == name).unwrap();
+    rows.map(|mut row| row.nth(at).unwrap().parse().unwrap()).collect()
 }
 
 /// The rise of the counter `name` during a recording.
@@ -83,18 +59,8 @@ fn rise(recording: &str, name: &str) -> f64 {
 }
 
 /// The recorded container: an idle system in 512 MiB.
-const IDLE: Wants = Wants {
-    anonymous: 4.0,
-    shared: 8.0,
-    files: 20.0,
-    read_once: 0.0,
-    reread: 0.0,
-};
-const LIMITS: Limits = Limits {
-    hard: Some(512.0),
-    soft: Some(508.0),
-    swap: 0.0,
-};
+const IDLE: Wants = Wants { anonymous: 4.0, shared: 8.0, files: 20.0, read_once: 0.0, reread: 0.0 };
+const LIMITS: Limits = Limits { hard: Some(512.0), soft: Some(508.0), swap: 0.0 };
 /// The 1.2 GB that `tar` read in the recordings, in MiB.
 const ARCHIVE_MIB: f64 = 1144.0;
 
@@ -128,10 +94,7 @@ fn rereads_of_old_files_count_as_refaults_and_hardly_stall_as_recorded() {
     let slowly = include_str!("../../../../data/recordings/containers/tar-second-pass.csv");
     for (recorded, total_mib) in [(once, 20.0), (slowly, 300.0)] {
         let mut memory = Memory::default();
-        let mut wants = Wants {
-            read_once: ARCHIVE_MIB,
-            ..IDLE
-        };
+        let mut wants = Wants { read_once: ARCHIVE_MIB, ..IDLE };
         memory.advance(LIMITS, wants, (0.0, 1.0));
         let mut stalled_s = 0.0;
         for second in 1..20 {
@@ -148,10 +111,7 @@ fn rereads_of_old_files_count_as_refaults_and_hardly_stall_as_recorded() {
 #[test]
 fn old_files_make_room_for_processes_without_a_stall() {
     let mut memory = Memory::default();
-    let mut wants = Wants {
-        read_once: ARCHIVE_MIB,
-        ..IDLE
-    };
+    let mut wants = Wants { read_once: ARCHIVE_MIB, ..IDLE };
     memory.advance(LIMITS, wants, (0.0, 1.0));
     wants.anonymous = 400.0;
     let waited = memory.advance(LIMITS, wants, (1.0, 1.0));
@@ -163,10 +123,7 @@ fn a_program_is_killed_in_the_gap_of_proxmox_and_held_in_a_wide_one_as_recorded(
     let held = include_str!("../../../../data/recordings/containers/nearly-full-throttled.csv");
     let killed = include_str!("../../../../data/recordings/containers/nearly-full-killed.csv");
     let rises = |recorded| {
-        let limits = Limits {
-            hard: Some(column(recorded, "memory.max")[0]),
-            ..LIMITS
-        };
+        let limits = Limits { hard: Some(column(recorded, "memory.max")[0]), ..LIMITS };
         let mut memory = Memory::default();
         for (second, anonymous) in [(0.0, 440.0), (1.0, 740.0)] {
             memory.advance(limits, Wants { anonymous, ..IDLE }, (second, 1.0));

@@ -24,11 +24,7 @@ pub(crate) enum Phase {
 impl Guest {
     /// A guest in a QEMU that has just started.
     pub(crate) fn booting(spec: GuestSpec, is_windows: bool, machine: &mut Machine) -> Self {
-        let mut guest = Self {
-            spec,
-            is_windows,
-            ..Self::default()
-        };
+        let mut guest = Self { spec, is_windows, ..Self::default() };
         guest.begin_boot(machine, 0.0);
         guest
     }
@@ -42,10 +38,7 @@ impl Guest {
         *self = Self {
             spec: self.spec.clone(),
             is_windows: self.is_windows,
-            phase: Phase::Booting {
-                left_s: self.spec.boot_s,
-                touched,
-            },
+            phase: Phase::Booting { left_s: self.spec.boot_s, touched },
             oom_kills: self.oom_kills,
             peak: self.peak,
             short_s: self.short_s,
@@ -89,11 +82,7 @@ impl Guest {
 
     /// Continues a boot for `dt` seconds. Windows writes zeroes to all its memory before its driver loads.
     pub(super) fn boot(&mut self, machine: &mut Machine, dt: f64) {
-        let zeroed = if self.is_windows {
-            self.total(machine)
-        } else {
-            0.0
-        };
+        let zeroed = if self.is_windows { self.total(machine) } else { 0.0 };
         let Phase::Booting { left_s, touched } = &mut self.phase else {
             return;
         };
@@ -184,8 +173,7 @@ mod tests {
                 self.now += STEP_S;
                 let time = (self.now, STEP_S, self.now);
                 self.guest.advance(&mut self.machine, &self.demand, time);
-                self.guest
-                    .report(&mut self.machine, self.now, self.now as u64);
+                self.guest.report(&mut self.machine, self.now, self.now as u64);
             }
         }
 
@@ -223,11 +211,7 @@ mod tests {
 
     #[test]
     fn windows_touches_all_its_memory_at_a_finite_speed_also_in_a_reboot() {
-        let lines = [
-            ("memory", "16384"),
-            ("balloon", "4096"),
-            ("ostype", "win11"),
-        ];
+        let lines = [("memory", "16384"), ("balloon", "4096"), ("ostype", "win11")];
         let mut run = Run::booting(&lines, GuestSpec::default(), 2000.0);
         run.until(8.0);
         assert!((run.resident_mib() - 8192.0).abs() < 1.0);
@@ -285,9 +269,8 @@ mod tests {
         );
         let rows = recorded.lines().filter(|line| !line.starts_with('#'));
         let rows = rows.filter(|line| !line.ends_with("-1"));
-        let recorded: Vec<f64> = rows
-            .map(|line| line.split(' ').nth(2).unwrap().parse().unwrap())
-            .collect();
+        let recorded: Vec<f64> =
+            rows.map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).collect();
         let mut run = Run::booting(&[("memory", "4096")], GuestSpec::default(), 0.0);
         run.until(10.0);
         // The need rises by 100 MiB a second, so the error of a report tells its age.
@@ -325,16 +308,8 @@ mod tests {
             include_str!("../../../../data/recordings/bad-days/balloon-with-offline-modules.txt");
         let recorded: Value = serde_json::from_str(recorded.lines().last().unwrap()).unwrap();
         let recorded = |name: &str| recorded["stats"][name].as_u64().unwrap();
-        let lines = [
-            ("memory", "3072"),
-            ("balloon", "1536"),
-            ("numa", "1"),
-            ("hotplug", "memory"),
-        ];
-        let spec = GuestSpec {
-            onlines_memory: false,
-            ..GuestSpec::emulated()
-        };
+        let lines = [("memory", "3072"), ("balloon", "1536"), ("numa", "1"), ("hotplug", "memory")];
+        let spec = GuestSpec { onlines_memory: false, ..GuestSpec::emulated() };
         let mut run = Run::booting(&lines, spec, 20.0);
         assert!((run.guest.memory(&run.machine).total - 903.0).abs() < 8.0);
         run.until(60.0);

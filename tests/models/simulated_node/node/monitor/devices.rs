@@ -27,9 +27,7 @@ pub(crate) fn object_add(machine: &mut Machine, arguments: &Value) -> Reply {
 pub(crate) fn object_del(machine: &mut Machine, arguments: &Value) -> Reply {
     let id = text(arguments, "id")?;
     if machine.dimms.iter().any(|dimm| dimm.memdev == id) {
-        return Err(Failure::generic(format!(
-            "object '{id}' is in use, can not be deleted"
-        )));
+        return Err(Failure::generic(format!("object '{id}' is in use, can not be deleted")));
     }
     match machine.backends.remove(&id) {
         Some(_) => Ok(json!({})),
@@ -49,15 +47,9 @@ pub(crate) fn device_add(vm: &mut Vm, arguments: &Value, now: f64) -> Reply {
         plug_vcpu(&mut vm.machine, arguments, &driver, &id)?;
         vm.guest.spec.vcpu_delay_s
     } else {
-        return Err(Failure::generic(format!(
-            "'{driver}' is not a valid device model name"
-        )));
+        return Err(Failure::generic(format!("'{driver}' is not a valid device model name")));
     };
-    vm.machine.requests.push(Request {
-        device: id,
-        due: now + delay,
-        wish: Wish::Online,
-    });
+    vm.machine.requests.push(Request { device: id, due: now + delay, wish: Wish::Online });
     Ok(json!({}))
 }
 
@@ -90,15 +82,12 @@ fn plug_vcpu(
             machine.cpu_type
         )));
     }
-    let slot = machine.topology.slot(
-        integer(arguments, "socket-id")? as u32,
-        integer(arguments, "core-id")? as u32,
-    );
+    let slot = machine
+        .topology
+        .slot(integer(arguments, "socket-id")? as u32, integer(arguments, "core-id")? as u32);
     let index = slot.map_err(|error| Failure::generic(error.to_string()))?;
     if machine.vcpus.iter().any(|vcpu| vcpu.index == index) {
-        return Err(Failure::generic(format!(
-            "CPU[{index}] with APIC ID {index} exists"
-        )));
+        return Err(Failure::generic(format!("CPU[{index}] with APIC ID {index} exists")));
     }
     machine.add_vcpu(Some(id.to_owned()), index, false);
     Ok(())
@@ -113,11 +102,7 @@ pub(crate) fn device_del(vm: &mut Vm, id: &str, now: f64) -> Reply {
         return Err(Failure::generic("Boot CPU is unpluggable"));
     }
     let is_dimm = vm.machine.dimms.iter().any(|dimm| dimm.id == id);
-    let delay = if is_dimm {
-        vm.guest.spec.memory_delay_s
-    } else {
-        vm.guest.spec.vcpu_delay_s
-    };
+    let delay = if is_dimm { vm.guest.spec.memory_delay_s } else { vm.guest.spec.vcpu_delay_s };
     let asked = |request: &Request| request.device == id && request.wish == Wish::Release;
     if !vm.machine.requests.iter().any(asked) {
         vm.machine.requests.push(Request {

@@ -28,9 +28,7 @@ fn device_options(line: &str) -> Value {
     let driver = words.next().unwrap_or_default();
     let mut options = json!({"driver": driver.strip_prefix("driver=").unwrap_or(driver)});
     for (key, value) in words.filter_map(|word| word.split_once('=')) {
-        options[key] = value
-            .parse::<u64>()
-            .map_or_else(|_| json!(value), |number| json!(number));
+        options[key] = value.parse::<u64>().map_or_else(|_| json!(value), |number| json!(number));
     }
     options
 }

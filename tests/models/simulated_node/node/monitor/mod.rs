@@ -32,17 +32,11 @@ pub(crate) struct Failure {
 impl Failure {
     /// An error without its own class, as most errors are.
     pub(crate) fn generic(desc: impl Into<String>) -> Self {
-        Self {
-            class: "GenericError",
-            desc: desc.into(),
-        }
+        Self { class: "GenericError", desc: desc.into() }
     }
 
     fn no_device(path: &str) -> Self {
-        Self {
-            class: "DeviceNotFound",
-            desc: format!("Device '{path}' not found"),
-        }
+        Self { class: "DeviceNotFound", desc: format!("Device '{path}' not found") }
     }
 }
 
@@ -130,9 +124,9 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
 fn text(arguments: &Value, name: &str) -> Result<String, Failure> {
     match arguments.get(name) {
         Some(Value::String(text)) => Ok(text.clone()),
-        Some(_) => Err(Failure::generic(format!(
-            "Invalid parameter type for '{name}', expected: string"
-        ))),
+        Some(_) => {
+            Err(Failure::generic(format!("Invalid parameter type for '{name}', expected: string")))
+        }
         None => Err(Failure::generic(format!("Parameter '{name}' is missing"))),
     }
 }
@@ -140,9 +134,7 @@ fn text(arguments: &Value, name: &str) -> Result<String, Failure> {
 fn integer(arguments: &Value, name: &str) -> Result<u64, Failure> {
     match arguments.get(name) {
         Some(value) => value.as_u64().ok_or_else(|| {
-            Failure::generic(format!(
-                "Invalid parameter type for '{name}', expected: integer"
-            ))
+            Failure::generic(format!("Invalid parameter type for '{name}', expected: integer"))
         }),
         None => Err(Failure::generic(format!("Parameter '{name}' is missing"))),
     }
@@ -177,10 +169,7 @@ fn qom_get(vm: &Vm, arguments: &Value) -> Reply {
         _ => return Err(Failure::no_device(&path)),
     };
     match property.as_str() {
-        "guest-stats" => Ok(guest_stats(
-            balloon.statistics.as_ref(),
-            vm.guest.spec.statistics,
-        )),
+        "guest-stats" => Ok(guest_stats(balloon.statistics.as_ref(), vm.guest.spec.statistics)),
         "guest-stats-polling-interval" => Ok(json!(balloon.polling_s)),
         _ => Err(no_property(&property)),
     }
@@ -211,9 +200,7 @@ fn qom_set(vm: &mut Vm, arguments: &Value, now: f64) -> Reply {
 }
 
 fn no_property(property: &str) -> Failure {
-    Failure::generic(format!(
-        "Property 'virtio-balloon-pci.{property}' not found"
-    ))
+    Failure::generic(format!("Property 'virtio-balloon-pci.{property}' not found"))
 }
 
 fn set_running(vm: &mut Vm, running: bool) -> Value {

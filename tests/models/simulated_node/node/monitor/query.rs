@@ -41,10 +41,7 @@ pub(crate) fn query_proxmox_support() -> Value {
 
 /// The position of a CPU. With NUMA, it includes the node.
 fn cpu_props(machine: &Machine, index: u32) -> Value {
-    let (socket, core) = (
-        index / machine.topology.cores,
-        index % machine.topology.cores,
-    );
+    let (socket, core) = (index / machine.topology.cores, index % machine.topology.cores);
     let mut props = json!({"core-id": core, "thread-id": 0, "socket-id": socket});
     if machine.numa {
         props["node-id"] = json!(machine.topology.node(index).unwrap_or(0));
@@ -184,13 +181,9 @@ pub(crate) fn guest_stats(now: Option<&GuestStatistics>, kind: Statistics) -> Va
     let newer: [(&str, Counter); 6] = [
         ("stat-oom-kills", |now| now.oom_kills),
         ("stat-alloc-stalls", |now| now.alloc_stalls),
-        ("stat-async-scans", |now| {
-            now.direct_reclaims.saturating_mul(2)
-        }),
+        ("stat-async-scans", |now| now.direct_reclaims.saturating_mul(2)),
         ("stat-async-reclaims", |now| now.direct_reclaims),
-        ("stat-direct-scans", |now| {
-            now.direct_reclaims.saturating_mul(2)
-        }),
+        ("stat-direct-scans", |now| now.direct_reclaims.saturating_mul(2)),
         ("stat-direct-reclaims", |now| now.direct_reclaims),
     ];
     for (name, value) in newer {

@@ -37,9 +37,9 @@ pub(crate) enum Save {
 impl Save {
     fn at(self, now: f64) -> Self {
         match self {
-            Self::Active {
-                until, fits: true, ..
-            } if until <= now => Self::Completed { resumes: false },
+            Self::Active { until, fits: true, .. } if until <= now => {
+                Self::Completed { resumes: false }
+            }
             Self::Active { until, .. } if until <= now => Self::Failed,
             Self::Cancelled { until } if until <= now => Self::Done,
             _ => self,
@@ -75,11 +75,8 @@ pub(super) fn start(vm: &mut Vm, arguments: &Value, now: f64) -> Reply {
     } else {
         (used, 0.0)
     };
-    vm.machine.save = Save::Active {
-        since: now,
-        until: now + lasts,
-        fits: written <= (volume / MIB) as f64,
-    };
+    vm.machine.save =
+        Save::Active { since: now, until: now + lasts, fits: written <= (volume / MIB) as f64 };
     Ok(json!({}))
 }
 

@@ -85,12 +85,7 @@ pub struct OtherSpec {
 
 impl Default for OtherSpec {
     fn default() -> Self {
-        Self {
-            online: true,
-            cpus: 16,
-            memory_mib: 64 * 1024,
-            memory_free_mib: 48 * 1024,
-        }
+        Self { online: true, cpus: 16, memory_mib: 64 * 1024, memory_free_mib: 48 * 1024 }
     }
 }
 
@@ -137,10 +132,7 @@ pub struct Ballooning {
 
 impl Default for Ballooning {
     fn default() -> Self {
-        Self {
-            every_s: 10.0,
-            target_percent: 80,
-        }
+        Self { every_s: 10.0, target_percent: 80 }
     }
 }
 
@@ -182,12 +174,7 @@ pub struct ContainerSpec {
 
 impl Default for ContainerSpec {
     fn default() -> Self {
-        Self {
-            config: String::new(),
-            running: true,
-            load: Load::default(),
-            soft_limit: true,
-        }
+        Self { config: String::new(), running: true, load: Load::default(), soft_limit: true }
     }
 }
 
@@ -279,10 +266,7 @@ pub struct GuestSpec {
 impl GuestSpec {
     /// A guest that brings new vCPUs online by itself, as those of the RHEL family do.
     pub fn with_udev_rule() -> Self {
-        Self {
-            onlines_vcpus: true,
-            ..Self::default()
-        }
+        Self { onlines_vcpus: true, ..Self::default() }
     }
 }
 

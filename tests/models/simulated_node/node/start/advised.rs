@@ -36,11 +36,7 @@ fn recorded() -> Vec<String> {
                 let configs = text.split("\n--- config ").skip(1);
                 let configs =
                     configs.filter_map(|part| part.split_once('\n')?.1.split("\n---").next());
-                all.extend(
-                    configs
-                        .filter(|text| text.contains("memory: "))
-                        .map(str::to_owned),
-                );
+                all.extend(configs.filter(|text| text.contains("memory: ")).map(str::to_owned));
             }
         }
     }
@@ -99,12 +95,9 @@ fn any_config() -> impl Strategy<Value = String> {
 /// The active options of a configuration. As in Proxmox VE, the last line of an option counts.
 fn options(text: &str) -> Config {
     let active = text.lines().take_while(|line| !line.starts_with('['));
-    let pairs = active
-        .filter(|line| !line.starts_with('#'))
-        .filter_map(|line| line.split_once(": "));
-    pairs
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .collect()
+    let pairs =
+        active.filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(": "));
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 /// The configuration with the advised options, and their number; `None` if nothing is advised.
@@ -142,15 +135,8 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         ceiling: true,
         ..Methods::NONE
     };
-    let lines = options(text)
-        .into_iter()
-        .map(|(key, value)| format!("{key}: {value}\n"));
-    let advice = advice_for(
-        &VmConfig::parse(&lines.collect::<String>()),
-        &places,
-        wish,
-        all,
-    );
+    let lines = options(text).into_iter().map(|(key, value)| format!("{key}: {value}\n"));
+    let advice = advice_for(&VmConfig::parse(&lines.collect::<String>()), &places, wish, all);
     let mut config = options(text);
     // Advice that does not claim to know the start need not repair a VM that does not start.
     if advice.start == vm_autoscale_model::Start::Unknown && start(&config).is_err() {
@@ -162,9 +148,8 @@ fn followed(text: &str) -> Option<(Config, usize)> {
             (option, None) => config.remove(option),
         };
     }
-    let args = advice
-        .own_args(Default::default())
-        .written_to(config.get("args").map(String::as_str));
+    let args =
+        advice.own_args(Default::default()).written_to(config.get("args").map(String::as_str));
     config.extend(args.map(|args| ("args".to_owned(), args)));
     if deflation::obstacle(&advice.applied_to(&VmConfig::parse(text))).is_none() {
         let args = deflation::added_to(config.get("args").map(String::as_str));
@@ -182,11 +167,7 @@ fn start(config: &Config) -> Result<()> {
 fn the_advised_configurations_of_recorded_vms_start() {
     let all = recorded();
     let advised: Vec<_> = all.iter().filter_map(|text| followed(text)).collect();
-    println!(
-        "{} of {} configurations are advised",
-        advised.len(),
-        all.len()
-    );
+    println!("{} of {} configurations are advised", advised.len(), all.len());
     assert!(advised.len() >= 20);
     for (config, _) in advised {
         let started = start(&config);
@@ -212,18 +193,8 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
     } else {
         boot.to_string()
     };
-    let mut all = vec![
-        "-smp".to_owned(),
-        machine.topology.option.clone(),
-        "-m".to_owned(),
-        memory,
-    ];
-    let cpu = config
-        .get("cpu")
-        .map_or("", String::as_str)
-        .split(',')
-        .next()
-        .unwrap_or_default();
+    let mut all = vec!["-smp".to_owned(), machine.topology.option.clone(), "-m".to_owned(), memory];
+    let cpu = config.get("cpu").map_or("", String::as_str).split(',').next().unwrap_or_default();
     let model = match cpu {
         "kvm32" | "qemu32" | "qemu64" => cpu,
         _ => "kvm64",
@@ -232,10 +203,7 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
     push("-cpu", model.to_owned());
     for index in 1..=machine.topology.devices.len() as u32 {
         let (socket, core) = (index / cores, index % cores);
-        let place = format!(
-            "id=cpu{},socket-id={socket},core-id={core},thread-id=0",
-            index + 1
-        );
+        let place = format!("id=cpu{},socket-id={socket},core-id={core},thread-id=0", index + 1);
         push("-device", format!("{model}-x86_64-cpu,{place}"));
     }
     // A ceiling can exceed the machine that runs the test, so QEMU must not reserve the memory.
@@ -256,20 +224,10 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
         push("-machine", "memory-backend=ram".to_owned());
     }
     for dimm in &machine.dimms {
-        push(
-            "-object",
-            format!(
-                "memory-backend-ram,id={},size={}M",
-                dimm.memdev,
-                dimm.size / MIB
-            ),
-        );
+        push("-object", format!("memory-backend-ram,id={},size={}M", dimm.memdev, dimm.size / MIB));
         push(
             "-device",
-            format!(
-                "pc-dimm,id={},memdev={},node={}",
-                dimm.id, dimm.memdev, dimm.node
-            ),
+            format!("pc-dimm,id={},memdev={},node={}", dimm.id, dimm.memdev, dimm.node),
         );
     }
     if machine.balloon.is_some() {
@@ -354,16 +312,8 @@ fn the_advised_configurations_start_in_a_real_qemu() {
 fn a_real_qemu_refuses_the_configurations_that_the_simulated_qemu_refuses() {
     let config = |text: &str| options(text);
     for (text, args, words) in [
-        (
-            "cores: 4\nvcpus: 2\nhotplug: cpu\n",
-            "-cpu qemu64",
-            "nvalid CPU type",
-        ),
-        (
-            "cores: 4\nvcpus: 2\nhotplug: cpu\n",
-            "-smp 4,maxcpus=8",
-            "exists",
-        ),
+        ("cores: 4\nvcpus: 2\nhotplug: cpu\n", "-cpu qemu64", "nvalid CPU type"),
+        ("cores: 4\nvcpus: 2\nhotplug: cpu\n", "-smp 4,maxcpus=8", "exists"),
         (
             "sockets: 2\nnuma: 1\nmemory: 2048\nhotplug: memory\ncpu: kvm32\n",
             "",
@@ -373,11 +323,8 @@ fn a_real_qemu_refuses_the_configurations_that_the_simulated_qemu_refuses() {
         let mut config = config(text);
         let refused = |config: &Config| Machine::start(config, 20_000, CPUS).is_err();
         // The layout is computed without the option that prevents the start, because the refused VM has none.
-        let calm: BTreeMap<_, _> = config
-            .clone()
-            .into_iter()
-            .filter(|(key, _)| key != "cpu")
-            .collect();
+        let calm: BTreeMap<_, _> =
+            config.clone().into_iter().filter(|(key, _)| key != "cpu").collect();
         let machine = Machine::start(&calm, 20_000, CPUS).unwrap();
         if !args.is_empty() {
             config.insert("args".to_owned(), args.to_owned());

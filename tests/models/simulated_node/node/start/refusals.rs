@@ -14,9 +14,8 @@ const COMMON_BITS: u32 = 40;
 /// The largest memory that Proxmox VE gives to a VM (`Memory.pm: get_max_mem`).
 const MOST_MIB: u64 = 4_194_304;
 /// The CPU models of QEMU without long mode.
-const NARROW: [&str; 9] = [
-    "486", "athlon", "coreduo", "kvm32", "n270", "pentium", "pentium2", "pentium3", "qemu32",
-];
+const NARROW: [&str; 9] =
+    ["486", "athlon", "coreduo", "kvm32", "n270", "pentium", "pentium2", "pentium3", "qemu32"];
 
 /// The property `key` of a property string. The name of the key `default` can be omitted.
 fn property<'a>(text: &'a str, key: &str, default: &str) -> Option<&'a str> {
@@ -58,10 +57,7 @@ pub(super) fn check_cpu_devices(config: &Config, vcpus: u32) -> Result<()> {
     }
     let virt = machine_type(config).starts_with("virt");
     let arch = config.get("arch").map_or("x86_64", String::as_str);
-    ensure!(
-        arch == "x86_64" && !virt,
-        "Hotplug of non x86_64 CPU not yet supported"
-    );
+    ensure!(arch == "x86_64" && !virt, "Hotplug of non x86_64 CPU not yet supported");
     let args = config.get("args").map_or("", String::as_str);
     ensure!(
         !args.split_whitespace().any(|word| word == "-cpu"),
@@ -80,14 +76,8 @@ pub(super) fn check_reach(config: &Config) -> Result<()> {
         None if matches!(model, "host" | "max") => HOST_BITS,
         None => HOST_BITS.min(COMMON_BITS),
     };
-    let most = 1_u64
-        .checked_shl((bits & !1).saturating_sub(21))
-        .unwrap_or(MOST_MIB)
-        .min(MOST_MIB);
-    ensure!(
-        memory_mib(config) <= most,
-        "Total memory is bigger than {most}MB"
-    );
+    let most = 1_u64.checked_shl((bits & !1).saturating_sub(21)).unwrap_or(MOST_MIB).min(MOST_MIB);
+    ensure!(memory_mib(config) <= most, "Total memory is bigger than {most}MB");
     ensure!(
         !NARROW.contains(&model),
         "Address space limit 0xfffffffff < 0x80bfffffff phys-bits too low (36)"
@@ -99,10 +89,7 @@ pub(super) fn check_reach(config: &Config) -> Result<()> {
 /// numa_complete_configuration`).
 pub(super) fn check_numa(config: &Config) -> Result<()> {
     let numa = number(config, "numa") == Some(1);
-    ensure!(
-        numa || !config.contains_key("hugepages"),
-        "numa needs to be enabled to use hugepages"
-    );
+    ensure!(numa || !config.contains_key("hugepages"), "numa needs to be enabled to use hugepages");
     if !numa {
         return Ok(());
     }
@@ -121,10 +108,7 @@ pub(super) fn check_numa(config: &Config) -> Result<()> {
         let Some(memory) = property(text, "memory", "") else {
             bail!("missing NUMA node{node} memory value");
         };
-        ensure!(
-            property(text, "cpus", "").is_some(),
-            "missing NUMA node{node} cpus"
-        );
+        ensure!(property(text, "cpus", "").is_some(), "missing NUMA node{node} cpus");
         if let Some(hosts) = property(text, "hostnodes", "") {
             ensure!(
                 property(text, "policy", "").is_some(),
@@ -134,14 +118,10 @@ pub(super) fn check_numa(config: &Config) -> Result<()> {
         total = Some(total.unwrap_or(0) + memory.parse::<u64>()?);
     }
     match total {
-        Some(total) => ensure!(
-            total == fixed,
-            "total memory for NUMA nodes must be equal to vm static memory"
-        ),
-        None => ensure!(
-            fixed % sockets == 0,
-            "total memory for NUMA nodes should equal RAM size"
-        ),
+        Some(total) => {
+            ensure!(total == fixed, "total memory for NUMA nodes must be equal to vm static memory")
+        }
+        None => ensure!(fixed % sockets == 0, "total memory for NUMA nodes should equal RAM size"),
     }
     Ok(())
 }

@@ -36,15 +36,10 @@ impl Topology {
 
         // QEMU merges the options, and the last value of a key counts.
         let words: Vec<&str> = extra_arguments(config).collect();
-        let further = words
-            .windows(2)
-            .filter(|pair| pair[0] == "-smp")
-            .map(|pair| pair[1]);
+        let further = words.windows(2).filter(|pair| pair[0] == "-smp").map(|pair| pair[1]);
         let mut values = BTreeMap::new();
-        for part in [option.as_str()]
-            .into_iter()
-            .chain(further)
-            .flat_map(|option| option.split(','))
+        for part in
+            [option.as_str()].into_iter().chain(further).flat_map(|option| option.split(','))
         {
             let (key, value) = part.split_once('=').unwrap_or(("cpus", part));
             values.insert(key, value.parse::<u32>()?);
@@ -72,10 +67,7 @@ impl Topology {
         };
         for index in first..vcpus {
             let slot = topology.slot(index / cores, index % cores)?;
-            ensure!(
-                slot >= topology.at_boot,
-                "CPU[{slot}] with APIC ID {slot} exists"
-            );
+            ensure!(slot >= topology.at_boot, "CPU[{slot}] with APIC ID {slot} exists");
             topology.devices.push(slot);
         }
         Ok(topology)
@@ -87,15 +79,10 @@ impl Topology {
 
     /// The index of a slot.
     pub(crate) fn slot(&self, socket: u32, core: u32) -> Result<u32> {
-        for (name, value, limit) in [
-            ("socket-id", socket, self.sockets),
-            ("core-id", core, self.cores),
-        ] {
-            ensure!(
-                value < limit,
-                "Invalid CPU {name}: {value} must be in range 0:{}",
-                limit - 1
-            );
+        for (name, value, limit) in
+            [("socket-id", socket, self.sockets), ("core-id", core, self.cores)]
+        {
+            ensure!(value < limit, "Invalid CPU {name}: {value} must be in range 0:{}", limit - 1);
         }
         Ok(socket * self.cores + core)
     }

@@ -156,11 +156,7 @@ impl Node {
         let is_container = self.is_container(id);
         let service = format!("{}:{id}", if is_container { "ct" } else { "vm" });
         let is_here = is_container || self.config_file(id).exists();
-        let node = if is_here {
-            self.scenario.node.name.clone()
-        } else {
-            self.elsewhere(id)?.0
-        };
+        let node = if is_here { self.scenario.node.name.clone() } else { self.elsewhere(id)?.0 };
         self.ha.set(&service, &node, state, target);
         if !is_here || self.vms.contains_key(&id) || self.containers.contains_key(&id) {
             self.ha.confirm(&service);
@@ -232,11 +228,7 @@ impl Node {
 
     /// Starts a VM as `qm start` does. The lock of an interrupted backup is removed first.
     fn start_as_service(&mut self, vm: u32, cause: Cause) -> Result<()> {
-        if self
-            .config(vm)?
-            .get("lock")
-            .is_some_and(|it| it == "backup")
-        {
+        if self.config(vm)?.get("lock").is_some_and(|it| it == "backup") {
             self.change_lock(vm, &self.config_file(vm), Some("backup"), None)?;
         }
         let root = self.layout.root().to_owned();
@@ -263,11 +255,7 @@ impl Node {
     ) -> Result<()> {
         let (mut config, _) = VmConfig::parse(vm, &read_plain(file)?);
         let lock = config.active.remove("lock");
-        ensure!(
-            lock.as_deref() == old,
-            "VM is locked ({})",
-            lock.unwrap_or_default()
-        );
+        ensure!(lock.as_deref() == old, "VM is locked ({})", lock.unwrap_or_default());
         let new = new.map(|lock| ("lock".to_owned(), lock.to_owned()));
         config.active.extend(new);
         self.layout.replace_at(file, &config.to_string())

@@ -41,24 +41,16 @@ impl Node {
         for vm in self.vms.values_mut() {
             vm.quota = files::quota(&self.layout, vm.id).unwrap_or(vm.quota);
         }
-        let with_device = self
-            .vms
-            .values()
-            .filter(|vm| vm.machine.virtio_mem.is_some());
+        let with_device = self.vms.values().filter(|vm| vm.machine.virtio_mem.is_some());
         for id in Vec::from_iter(with_device.map(|vm| vm.id)) {
-            let lock = self
-                .config(id)
-                .ok()
-                .and_then(|mut config| config.remove("lock"));
+            let lock = self.config(id).ok().and_then(|mut config| config.remove("lock"));
             if let Some(vm) = self.vms.get_mut(&id) {
                 // The job begins after the freeze.
                 let from = vm.backs_up_from.unwrap_or(now + 1.0);
                 vm.backs_up_from = (lock.as_deref() == Some("backup")).then_some(from);
             }
-            if let Some(device) = self
-                .vms
-                .get_mut(&id)
-                .and_then(|vm| vm.machine.virtio_mem.as_mut())
+            if let Some(device) =
+                self.vms.get_mut(&id).and_then(|vm| vm.machine.virtio_mem.as_mut())
             {
                 device.is_busy =
                     matches!(lock.as_deref(), Some("migrate" | "snapshot" | "suspending"));
@@ -89,11 +81,7 @@ impl Node {
         let used = used + self.real.values().map(|vm| vm.cpu_used).sum::<f64>();
         let wanted: f64 = cpu_demands
             .iter()
-            .map(|cpu_demand| {
-                cpu_demand
-                    .runnable
-                    .min(cpu_demand.limit.unwrap_or(f64::INFINITY))
-            })
+            .map(|cpu_demand| cpu_demand.runnable.min(cpu_demand.limit.unwrap_or(f64::INFINITY)))
             .sum();
         self.host.advance(node, used, wanted, dt);
     }
@@ -139,15 +127,10 @@ impl Node {
         // The agent can have written the file.
         let setting = "sys/kernel/mm/transparent_hugepage/khugepaged/max_ptes_none";
         let most = std::fs::read_to_string(self.layout.path(setting)).unwrap_or_default();
-        let mut refills = if most.trim() == "0" {
-            0.0
-        } else {
-            REFILLS * dt
-        };
+        let mut refills = if most.trim() == "0" { 0.0 } else { REFILLS * dt };
         self.host.discarded = 0.0;
         for vm in self.vms.values_mut().filter(|vm| !vm.machine.hugepages) {
-            vm.holes
-                .follow(vm.machine.actual(), vm.guest.memory(&vm.machine).resident);
+            vm.holes.follow(vm.machine.actual(), vm.guest.memory(&vm.machine).resident);
             vm.holes.discarded = vm.holes.discarded.min(free);
             free -= vm.holes.discarded;
             refills -= vm.holes.refill(refills);
@@ -183,11 +166,8 @@ impl Node {
         let total = (spec.memory_mib * MIB) as i64;
         let used = total - (self.host.memory_free_kib(spec) * 1024) as i64;
         let goal = total * self.scenario.ballooning.target_percent as i64 / 100 - used;
-        let participants: Vec<Participant> = self
-            .vms
-            .values()
-            .filter_map(|vm| participant(vm, &self.config(vm.id).ok()?))
-            .collect();
+        let participants: Vec<Participant> =
+            self.vms.values().filter_map(|vm| participant(vm, &self.config(vm.id).ok()?)).collect();
         for (id, size) in ballooning::targets(goal, &participants) {
             if let Some(vm) = self.vms.get_mut(&id) {
                 vm.machine.set_balloon(size as u64);

@@ -110,11 +110,7 @@ impl Runner for Executor {
         if change.grows() {
             self.overtake(live);
         }
-        for task in self
-            .tasks
-            .iter_mut()
-            .filter(|task| task.change.vm == live.vm)
-        {
+        for task in self.tasks.iter_mut().filter(|task| task.change.vm == live.vm) {
             task.lowered = (!change.grows()).then_some(live.size);
             task.is_newest = false;
         }
@@ -187,14 +183,8 @@ impl Executor {
             let is_busy = self.is_reserved(vm) || waits || self.unrecorded.contains_key(&vm);
             if !is_busy && self.slots.take(vm, false, span(now)) {
                 let (from, to) = (Amount::Memory(Mib::ZERO), Amount::Memory(size));
-                let change = Change {
-                    vm,
-                    name: VmName::default(),
-                    method,
-                    from,
-                    to,
-                    reason: Reason::Fits,
-                };
+                let change =
+                    Change { vm, name: VmName::default(), method, from, to, reason: Reason::Fits };
                 self.push(&change, Purpose::Record(update), Phase::Begun);
             }
         }
@@ -204,12 +194,9 @@ impl Executor {
     pub(super) fn plan_hard_limits(&mut self, snapshot: &Snapshot, plan: &Plan) {
         self.gaps.clone_from(&plan.gaps);
         // A container that has opted out only loses its gap.
-        self.containers
-            .values_mut()
-            .for_each(|configured| *configured = Mib::ZERO);
+        self.containers.values_mut().for_each(|configured| *configured = Mib::ZERO);
         let containers = snapshot.vms.values().filter(|vm| vm.container.is_some());
-        self.containers
-            .extend(containers.map(|vm| (vm.id, vm.configured_options.memory)));
+        self.containers.extend(containers.map(|vm| (vm.id, vm.configured_options.memory)));
     }
 
     /// Gives the containers their hard limits. A paused agent only closes gaps, and finishes its changes.
@@ -233,9 +220,8 @@ impl Executor {
                     container.programs.size() + LEAST_FREE <= next.0 as i64
                 }
             };
-            if let Some(next) = limits
-                .next_hard_limit(self.gaps.get(&id).copied())
-                .filter(is_allowed)
+            if let Some(next) =
+                limits.next_hard_limit(self.gaps.get(&id).copied()).filter(is_allowed)
             {
                 container.hard_limit = next.0 as i64;
             }
@@ -246,10 +232,8 @@ impl Executor {
     fn grow_container(&mut self, world: &mut World<'_>, id: VmId, size: Mib) {
         let vm = world.vm_mut(id.get());
         if let Some(container) = &mut vm.container {
-            container.raise_limits(
-                size.max(vm.config.memory).0 as i64,
-                self.gaps.get(&id).copied(),
-            );
+            container
+                .raise_limits(size.max(vm.config.memory).0 as i64, self.gaps.get(&id).copied());
             self.write_memory(world, id, size).ok();
         }
     }
@@ -267,8 +251,7 @@ impl Executor {
         }
         let rewrite = Rewrite::raise_memory(&world.files, (&node(), vm), size, true, now);
         if let Some((rewrite, edits)) = rewrite.map_err(|why| why.to_string())? {
-            self.edits
-                .extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
+            self.edits.extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
             rewrite.write(&world.files).map_err(|why| why.to_string())?;
             world.read_config(id);
             let vm = world.vm_mut(id);
@@ -286,12 +269,7 @@ impl Executor {
         id: u32,
         count: u32,
     ) -> Result<(), String> {
-        let has = world
-            .vm(id)
-            .qemu
-            .as_ref()
-            .ok_or("the VM has stopped")?
-            .vcpus;
+        let has = world.vm(id).qemu.as_ref().ok_or("the VM has stopped")?.vcpus;
         self.write_vcpus(world, id, count.max(has))?;
         let vm = world.vm_mut(id);
         vm.qemu.as_mut().unwrap().set_vcpus(vm.guest, count);
@@ -303,8 +281,7 @@ impl Executor {
         let edits =
             guest.and_then(|guest| guest.write_vcpus(&world.files, count, true, moment(world.now)));
         let edits = edits.map_err(|why| why.to_string())?.into_iter();
-        self.edits
-            .extend(edits.filter_map(|edit| edit.by_hand(vm_id(id), true)));
+        self.edits.extend(edits.filter_map(|edit| edit.by_hand(vm_id(id), true)));
         world.read_config(id);
         Ok(())
     }
@@ -324,8 +301,7 @@ impl Executor {
         let edits = OwnedConfig::read(&world.files, &node(), vm)
             .and_then(|guest| edit(&guest, &world.files, moment(world.now)))
             .map_err(|why| why.to_string())?;
-        self.edits
-            .extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
+        self.edits.extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
         world.read_config(vm.get());
         update_notes(world, vm.get(), &Occasion::AfterCommand);
         Ok(())
@@ -337,9 +313,7 @@ impl Executor {
 
     /// Whether a command for `vm` runs that is no change.
     pub(super) fn is_recording(&self, vm: VmId) -> bool {
-        self.tasks
-            .iter()
-            .any(|it| it.change.vm == vm && matches!(it.purpose, Purpose::Record(_)))
+        self.tasks.iter().any(|it| it.change.vm == vm && matches!(it.purpose, Purpose::Record(_)))
     }
 
     pub(super) fn running_changes(&self, vm: VmId) -> Vec<RunningChange> {
@@ -347,9 +321,8 @@ impl Executor {
             .tasks
             .iter()
             .filter(|it| it.change.vm == vm && !matches!(it.purpose, Purpose::Record(_)));
-        let running = |&Change {
-                           method, from, to, ..
-                       }: &Change| RunningChange { method, from, to };
+        let running =
+            |&Change { method, from, to, .. }: &Change| RunningChange { method, from, to };
         tasks.map(|task| running(&task.change)).collect()
     }
 
@@ -394,15 +367,9 @@ impl Executor {
         for task in &self.tasks {
             restore_soft_limit(world, task.change.vm);
         }
-        for task in self
-            .tasks
-            .iter()
-            .filter(|task| matches!(task.phase, Phase::Sets(_)))
-        {
+        for task in self.tasks.iter().filter(|task| matches!(task.phase, Phase::Sets(_))) {
             let id = task.change.vm.get();
-            world
-                .qm_set(id, &settings(world, &task.change, task.purpose))
-                .ok();
+            world.qm_set(id, &settings(world, &task.change, task.purpose)).ok();
         }
     }
 
@@ -410,11 +377,7 @@ impl Executor {
     fn step(&mut self, task: &mut Task, world: &mut World<'_>) -> Result<(), Outcome> {
         let (now, change) = (world.now, &task.change);
         let id = change.vm.get();
-        let qm = if world.has(Trouble::SlowQm) {
-            SLOW_QM
-        } else {
-            QM
-        };
+        let qm = if world.has(Trouble::SlowQm) { SLOW_QM } else { QM };
         let skipped = |why: String| Outcome::Skipped(why.into());
         let refused = |why: &str| Outcome::Refused(why.to_owned().into());
         (task.phase, task.until) = match &task.phase {
@@ -439,18 +402,12 @@ impl Executor {
                     return if now < task.until {
                         Ok(())
                     } else {
-                        Err(Outcome::Partial(OutcomeCause::VcpusOffline {
-                            plugged,
-                            running,
-                        }))
+                        Err(Outcome::Partial(OutcomeCause::VcpusOffline { plugged, running }))
                     };
                 }
                 let lacks =
                     (change.to.value() - reached.value()) * if change.grows() { 1.0 } else { -1.0 };
-                return match (
-                    lacks <= f64::from(change.method.moves_balloon()),
-                    now < task.until,
-                ) {
+                return match (lacks <= f64::from(change.method.moves_balloon()), now < task.until) {
                     (true, _) => Err(Outcome::Applied),
                     (false, true) => Ok(()),
                     (false, false)
@@ -488,10 +445,7 @@ impl Executor {
                 (Phase::Settles, now + SETTLES)
             }
             Phase::Begun
-                if matches!(
-                    task.purpose,
-                    Purpose::Record(FileUpdate::Size(Method::Limit, _))
-                ) =>
+                if matches!(task.purpose, Purpose::Record(FileUpdate::Size(Method::Limit, _))) =>
             {
                 self.write_memory(world, change.vm, Mib::from_f64(change.to.value()))
                     .map_err(skipped)?;
@@ -541,9 +495,7 @@ impl Executor {
                 let is_always_due = task.purpose == Purpose::Record(FileUpdate::RestoreBalloon);
                 let is_paused = world.has(Trouble::Pause) && !change.ignores_pause();
                 if !is_always_due && (is_paused || world.vm(id).runs() == is_for_stopped) {
-                    return Err(skipped(
-                        "paused, or the guest has stopped or started".to_owned(),
-                    ));
+                    return Err(skipped("paused, or the guest has stopped or started".to_owned()));
                 }
                 authorize(&world.files, &node(), change.vm, moment(now))
                     .map_err(|why| skipped(why.to_string()))?;
@@ -607,19 +559,9 @@ impl Executor {
             Some(value) => (*option, value.clone()),
             None => ("delete", (*option).to_owned()),
         }));
-        let intent = record_intent(
-            &world.files,
-            &node(),
-            vm_id(id),
-            &options,
-            moment(world.now),
-        );
+        let intent = record_intent(&world.files, &node(), vm_id(id), &options, moment(world.now));
         let edits = intent.map_err(|why| why.to_string())?.edits;
-        self.edits.extend(
-            edits
-                .into_iter()
-                .filter_map(|edit| edit.by_hand(vm_id(id), true)),
-        );
+        self.edits.extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm_id(id), true)));
         let digest = config_digest(&world.vm(id).text).unwrap();
         update_notes(world, id, &Occasion::BeforeCommand(digest));
         Ok(())
@@ -651,9 +593,7 @@ fn is_harmed(world: &World<'_>, change: &Change, since: u32) -> bool {
 /// The memory that the VM `id` has not unplugged, although it is asked to.
 fn stays_plugged(world: &World<'_>, id: u32) -> i64 {
     let qemu = world.vm(id).qemu.as_ref();
-    qemu.map_or(0, |qemu| {
-        qemu.allocated() - qemu.actual - qemu.requested_growth()
-    })
+    qemu.map_or(0, |qemu| qemu.allocated() - qemu.actual - qemu.requested_growth())
 }
 
 fn restore_soft_limit(world: &mut World<'_>, vm: VmId) {
@@ -672,11 +612,7 @@ pub(super) fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
 
 /// Lowers the target of a balloon through QEMU's monitor.
 pub(super) fn lower(world: &mut World<'_>, vm: VmId, size: i64) {
-    if let Some(qemu) = world
-        .vm_mut(vm.get())
-        .qemu
-        .as_mut()
-        .filter(|qemu| qemu.allocated() >= size)
+    if let Some(qemu) = world.vm_mut(vm.get()).qemu.as_mut().filter(|qemu| qemu.allocated() >= size)
     {
         qemu.set_size(size);
     }
@@ -704,17 +640,11 @@ fn settings(world: &World<'_>, change: &Change, purpose: Purpose) -> Vec<Setting
         Method::Dimm | Method::Limit => vec![("memory", Some(to.to_string()))],
         Method::ContainerCpuLimit => {
             let limit = change.to.value();
-            vec![(
-                "cpulimit",
-                (limit < f64::from(config.cores)).then(|| limit.to_string()),
-            )]
+            vec![("cpulimit", (limit < f64::from(config.cores)).then(|| limit.to_string()))]
         }
         Method::Balloon | Method::VirtioMem => {
             let shares = (config.shares != Some(0)).then(|| ("shares", Some("0".to_owned())));
-            shares
-                .into_iter()
-                .chain([("balloon", Some(to.to_string()))])
-                .collect()
+            shares.into_iter().chain([("balloon", Some(to.to_string()))]).collect()
         }
         method => unreachable!("no guest of the twin has the method {method}"),
     }

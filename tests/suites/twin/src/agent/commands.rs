@@ -27,15 +27,10 @@ fn read_guest(world: &World<'_>, id: u32) -> Result<OwnedConfig, String> {
 pub(super) fn manage(world: &mut World<'_>, id: u32) -> Result<(), String> {
     world.vm_mut(id).is_released = false;
     let tag = world.vm(id).guest.tag;
-    tag.map_or(Ok(()), |tag| {
-        world.qm_set(id, &[("tags", Some(tag.to_owned()))])
-    })
+    tag.map_or(Ok(()), |tag| world.qm_set(id, &[("tags", Some(tag.to_owned()))]))
 }
 
-const HARDWARE: StartNode = StartNode {
-    cpus: Some(CPUS),
-    limits: DIMM_LIMITS,
-};
+const HARDWARE: StartNode = StartNode { cpus: Some(CPUS), limits: DIMM_LIMITS };
 
 /// The assessment by which the daemon finds out whether it has to prepare or correct a VM.
 #[derive(Debug, Clone, Default)]
@@ -45,13 +40,9 @@ pub(super) struct Assess {
 
 impl GuestCommand for Assess {
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
-        self.is_due = Assessment::new(inputs, PrepareOrder::for_limits(inputs.guest.vm))?
-            .due()
-            .is_some();
-        Ok(Plan {
-            is_last: true,
-            ..Plan::default()
-        })
+        self.is_due =
+            Assessment::new(inputs, PrepareOrder::for_limits(inputs.guest.vm))?.due().is_some();
+        Ok(Plan { is_last: true, ..Plan::default() })
     }
 }
 
@@ -156,10 +147,8 @@ impl CommandRun<'_, '_> {
             Step::UpdateNotes => update_notes(self.world, id, &Occasion::AfterCommand),
             Step::Record(change) => change.apply(&self.world.files, planned).map_err(text)?,
             Step::Edit(edit) => {
-                let (present, runs) = (
-                    read_guest(self.world, id)?,
-                    self.world.vm(id).qemu.is_some(),
-                );
+                let (present, runs) =
+                    (read_guest(self.world, id)?, self.world.vm(id).qemu.is_some());
                 return (edit.apply(&self.world.files, planned, &present, runs)).map_err(text);
             }
             Step::Optional(step, _) => return Ok(self.step(planned, step).unwrap_or_default()),

@@ -36,11 +36,8 @@ use commands::{Assess, CommandRun};
 use observe::Observer;
 
 const CPUS: u32 = 64;
-const DIMM_LIMITS: DimmLimits = DimmLimits {
-    address_bits: Some(46),
-    vhost_regions: Some(509),
-    is_arm: false,
-};
+const DIMM_LIMITS: DimmLimits =
+    DimmLimits { address_bits: Some(46), vhost_regions: Some(509), is_arm: false };
 /// The seconds after an event, a change of a need or a change of a size in which no tick is left out.
 const LIVELY: u32 = 12;
 /// The longest time without a tick: in the first minutes after that, and later.
@@ -138,9 +135,7 @@ impl Process {
                 return run.run(Prepare::new(order, false)).map(drop);
             }
             Command::Automatic => {
-                return run
-                    .run(Prepare::automatic(vm, Due::Preparation, false))
-                    .map(drop);
+                return run.run(Prepare::automatic(vm, Due::Preparation, false)).map(drop);
             }
             Command::Rightsize(size) => Some(size),
             Command::UndoRightsize => None,
@@ -162,11 +157,8 @@ impl Process {
             return Vec::new();
         };
         let mut due = Vec::new();
-        for guest in world
-            .day
-            .guests
-            .iter()
-            .filter(|guest| guest.may_grow() && !guest.is_container())
+        for guest in
+            world.day.guests.iter().filter(|guest| guest.may_grow() && !guest.is_container())
         {
             let (id, vm) = (guest.id, world.vm(guest.id));
             let is_assessed = self
@@ -181,8 +173,7 @@ impl Process {
             if is_assessed || is_busy || is_hindered || !vm.is_managed() {
                 continue;
             }
-            self.assessed
-                .insert(id, (vm.text.clone(), known.boots.clone()));
+            self.assessed.insert(id, (vm.text.clone(), known.boots.clone()));
             let mut run = CommandRun {
                 world,
                 id,
@@ -192,9 +183,7 @@ impl Process {
                 account: Some(account),
             };
             due.extend(
-                run.run(Assess::default())
-                    .is_ok_and(|assessed| assessed.is_due)
-                    .then_some(id),
+                run.run(Assess::default()).is_ok_and(|assessed| assessed.is_due).then_some(id),
             );
         }
         due
@@ -204,10 +193,8 @@ impl Process {
     fn check_next_starts(&mut self, world: &mut World<'_>, settings: &Settings) {
         for guest in &world.day.guests {
             let (id, vm) = (guest.id, world.vm(guest.id));
-            let is_offline = vm
-                .qemu
-                .as_ref()
-                .is_some_and(|it| it.statistics.is_some() && it.offline(guest) > 0);
+            let is_offline =
+                vm.qemu.as_ref().is_some_and(|it| it.statistics.is_some() && it.offline(guest) > 0);
             let is_checked = self
                 .next_starts
                 .get(&id)
@@ -233,8 +220,7 @@ impl Process {
                 held: &mut self.held,
                 account: self.account.as_ref().map(|(_, account)| account),
             };
-            run.run(Prepare::automatic(vm_id(id), Due::Repair, is_offline))
-                .ok();
+            run.run(Prepare::automatic(vm_id(id), Due::Repair, is_offline)).ok();
         }
     }
 }
@@ -279,10 +265,7 @@ impl Agent {
     pub(crate) fn order(&mut self, vm: u32, command: Command) {
         // `manage` ends a release that waits.
         if command == Command::Manage
-            && self
-                .process
-                .as_mut()
-                .is_some_and(|it| it.retries.remove(&vm).is_some())
+            && self.process.as_mut().is_some_and(|it| it.retries.remove(&vm).is_some())
         {
             self.orders.retain(|order| *order != (vm, Command::Release));
         }
@@ -310,10 +293,7 @@ impl Agent {
         }
         process.executor.advance(world);
         for vm in &process.needs_auto_ballooning {
-            process
-                .executor
-                .edit_file(world, *vm, FileUpdate::RestoreBalloon)
-                .ok();
+            process.executor.edit_file(world, *vm, FileUpdate::RestoreBalloon).ok();
         }
     }
 
@@ -435,43 +415,25 @@ impl Agent {
         findings.by_hand.append(&mut process.executor.edits);
         findings.pause = (world.paused_since()).map(|at| Pause::new("root", moment(at), "", false));
         for vm in &process.executor.reserved {
-            findings.holds.insert(
-                *vm,
-                Hold::Release {
-                    why: "waits".to_owned(),
-                },
-            );
+            findings.holds.insert(*vm, Hold::Release { why: "waits".to_owned() });
         }
         let snapshot = readings.assemble(findings);
         let mut plan = plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
         process.executor.plan_hard_limits(&snapshot, &plan);
         process.account = Some((now, plan.account.clone().map_err(|why| why.to_string())));
-        process
-            .schedule
-            .begin_changes(&mut plan, &mut process.executor);
+        process.schedule.begin_changes(&mut plan, &mut process.executor);
         for change in &plan.changes {
             judge.record_begin(world, change);
         }
-        process
-            .schedule
-            .record_tick(span(now), self.settings.check_interval);
+        process.schedule.record_tick(span(now), self.settings.check_interval);
         process.executor.keep_up(&plan.upkeep, world);
         let with_size = |change: &Change| Some((change.clone(), plan.live.live_size(change)?));
-        process.at_stop = plan
-            .safeguards
-            .at_stop
-            .iter()
-            .filter_map(with_size)
-            .collect();
-        process
-            .needs_auto_ballooning
-            .clone_from(&plan.safeguards.needs_auto_ballooning);
+        process.at_stop = plan.safeguards.at_stop.iter().filter_map(with_size).collect();
+        process.needs_auto_ballooning.clone_from(&plan.safeguards.needs_auto_ballooning);
         for (vm, is_first) in &plan.safeguards.killed_first {
             world.vm_mut(vm.get()).oom_score = if *is_first { RAISED_OOM_SCORE } else { 0 };
         }
-        process
-            .observer
-            .follow_decision(&snapshot, &plan, world.elapsed());
+        process.observer.follow_decision(&snapshot, &plan, world.elapsed());
         process.check_next_starts(world, &self.settings);
         for id in process.due_preparations(world, &self.settings) {
             if !self.waits_with(id, Command::Automatic) {
@@ -502,8 +464,7 @@ impl Agent {
         *rounds += u32::from(world.ahead == 0);
         let (mut vms, executor) = (readings.presence(), &process.executor);
         for (vm, seen) in &mut vms {
-            seen.settings
-                .take_if(|_| executor.is_reserved(*vm) || executor.is_recording(*vm));
+            seen.settings.take_if(|_| executor.is_reserved(*vm) || executor.is_recording(*vm));
         }
         let round = Round {
             now: readings.at,
@@ -537,18 +498,12 @@ impl Agent {
         process.schedule.record_end(done);
         process.observer.changed(change.vm.get(), world.elapsed());
         if done.outcome.moved() {
-            process.notes.push(AppliedChange {
-                done: done.clone(),
-                learned: None,
-            });
+            process.notes.push(AppliedChange { done: done.clone(), learned: None });
         }
         self.last_change = now;
         self.changes += 1;
         let (vm, outcome) = (change.vm, done.outcome.word());
-        self.log.push((
-            now,
-            format!("VM {vm}: {change}, {outcome}: {}", change.reason),
-        ));
+        self.log.push((now, format!("VM {vm}: {change}, {outcome}: {}", change.reason)));
     }
 
     /// Runs the commands whose guests are free. A release waits for its guest, and any other command is tried once.
@@ -563,9 +518,8 @@ impl Agent {
                 || executor.is_reserved(vm)
                 || waiting.contains(&id)
                 || process.notes.iter().any(|note| note.done.change.vm == vm);
-            let obstacle = world
-                .obstacle(id)
-                .or(world.has(Trouble::FailingQm).then_some("qm fails"));
+            let obstacle =
+                world.obstacle(id).or(world.has(Trouble::FailingQm).then_some("qm fails"));
             let done = match (command, obstacle) {
                 _ if !world.vm(id).is_here() => continue,
                 (Command::MakeRoom, _) => {
@@ -607,8 +561,7 @@ impl Agent {
                     world.read_config(id);
                     process.observer.changed(id, world.elapsed());
                     self.last_change = now;
-                    self.log
-                        .push((now, format!("VM {id}: {command:?}: {done:?}")));
+                    self.log.push((now, format!("VM {id}: {command:?}: {done:?}")));
                     continue;
                 }
             }

@@ -105,20 +105,14 @@ impl Observer {
         let (mut vms, mut unselected) = (BTreeMap::new(), Unselected::default());
         let mut host = fixture::node([]).host;
         let available = world.available().max(0);
-        self.available = (
-            self.available.0.min(available),
-            self.available.1.max(available),
-        );
+        self.available = (self.available.0.min(available), self.available.1.max(available));
         if self.available.1 >= self.available.0 + MOVED {
             self.available = (available, available);
-            self.watches
-                .values_mut()
-                .for_each(|watch| watch.resident = None);
+            self.watches.values_mut().for_each(|watch| watch.resident = None);
         }
         let here = world.vms.iter().filter(|vm| vm.is_here());
-        host.demand.starts = here
-            .filter_map(|vm| Some((vm_id(vm.guest.id), vm.config.next_start()?)))
-            .collect();
+        host.demand.starts =
+            here.filter_map(|vm| Some((vm_id(vm.guest.id), vm.config.next_start()?))).collect();
         for vm in &world.vms {
             let is_read = self.also_read.contains(&vm_id(vm.guest.id))
                 || settings.selection(&candidate(vm)) != Selection::No;
@@ -146,9 +140,7 @@ impl Observer {
         }
         (host.cpus, host.memory_total) = (Cores::whole(CPUS), mib(world.day.memory));
         let swapped = available - world.available();
-        let swapped_at = (swapped > self.swapped.0)
-            .then_some(world.now)
-            .or(self.swapped.1);
+        let swapped_at = (swapped > self.swapped.0).then_some(world.now).or(self.swapped.1);
         self.swapped = (swapped, swapped_at);
         host.demand.swapped = mib(swapped);
         host.demand.refills_huge_pages = world.day.refills_huge_pages;
@@ -174,24 +166,17 @@ fn uptime(qemu: &Qemu, now: u32) -> u32 {
 }
 
 fn phase(vm: &Vm<'_>, qemu: &Qemu, now: u32) -> RunPhase {
-    RunPhase::of(vm.config.lock.as_deref(), span(uptime(qemu, now)), || {
-        !qemu.is_prelaunch
-    })
+    RunPhase::of(vm.config.lock.as_deref(), span(uptime(qemu, now)), || !qemu.is_prelaunch)
 }
 
 /// The QEMU of `vm`, unless the VM counts as stopped.
 fn running<'a>(vm: &'a Vm<'_>, now: u32) -> Option<&'a Qemu> {
-    vm.qemu
-        .as_ref()
-        .filter(|qemu| phase(vm, qemu, now) != RunPhase::OnlyBackup)
+    vm.qemu.as_ref().filter(|qemu| phase(vm, qemu, now) != RunPhase::OnlyBackup)
 }
 
 /// The CPU usage of a guest that has `cores`, in the time `since` the last tick.
 fn cpu_usage(vm: &Vm<'_>, cores: f64, now: u32, since: Duration) -> Reading<CpuUsage> {
-    let wanted = if vm
-        .programs()
-        .is_some_and(|programs| now < programs.busy_until)
-    {
+    let wanted = if vm.programs().is_some_and(|programs| now < programs.busy_until) {
         f64::from(vm.guest.cores * 2)
     } else {
         0.3
@@ -219,11 +204,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     } else {
         config.is_windows() && span(uptime) < MemoryDemand::BOOT
     };
-    let size = if takes_all {
-        config.memory
-    } else {
-        config.memory_given()
-    };
+    let size = if takes_all { config.memory } else { config.memory_given() };
     let demand = &mut host.demand;
     let untouched = size.saturating_sub(resident);
     if config.pins_for_device() {
@@ -238,18 +219,12 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     }
     if arrives || phase(vm, qemu, now) == RunPhase::Starting {
         demand.starting = demand.starting + untouched;
-        demand
-            .arrived
-            .extend((qemu.is_resumed && !arrives).then_some(vm_id(vm.guest.id)));
+        demand.arrived.extend((qemu.is_resumed && !arrives).then_some(vm_id(vm.guest.id)));
     }
     if !arrives && config.auto_ballooning().can_lower() {
         let sum = demand.auto_ballooned.get_or_insert_default();
         let above_minimum = resident.saturating_sub(config.memory_given() + mib(QEMU));
-        sum.add(
-            vm_id(vm.guest.id),
-            above_minimum,
-            config.memory.saturating_sub(resident),
-        );
+        sum.add(vm_id(vm.guest.id), above_minimum, config.memory.saturating_sub(resident));
     }
 }
 
@@ -278,11 +253,7 @@ impl Watch {
         });
         let id = vm_id(vm.guest.id);
         visits.record_cpu_time(id, Some(self.vcpu_time(qemu, world)), world.elapsed());
-        if self
-            .outline
-            .as_ref()
-            .is_some_and(|(text, ..)| *text != vm.text)
-        {
+        if self.outline.as_ref().is_some_and(|(text, ..)| *text != vm.text) {
             visits.stir(id, world.elapsed());
         }
         if is_due {
@@ -318,10 +289,7 @@ impl Watch {
         self.memory = Some(memory_size(qemu));
         let given = (mib(qemu.allocated()), self.memory);
         self.need = qemu.statistics.map(|statistics| {
-            let stats = GuestStats {
-                fetched: self.fetched,
-                ..guest_stats(guest, statistics)
-            };
+            let stats = GuestStats { fetched: self.fetched, ..guest_stats(guest, statistics) };
             guest::need(given, &stats, at, &mut self.tracker)
         });
     }
@@ -342,31 +310,18 @@ impl Watch {
         let ((asked, actual, statistics), (read, resident)) =
             self.answers.zip(self.resident).unwrap();
         let reports = statistics.is_some();
-        self.outline
-            .take_if(|(text, reported, _)| *text != vm.text || *reported != reports);
-        let make = || {
-            (
-                vm.text.clone(),
-                reports,
-                outline(vm, qemu, reports, settings),
-            )
-        };
+        self.outline.take_if(|(text, reported, _)| *text != vm.text || *reported != reports);
+        let make = || (vm.text.clone(), reports, outline(vm, qemu, reports, settings));
         let mut view = self.outline.get_or_insert_with(make).2.clone();
 
         let at = world.moment();
         (view.uptime, view.resumed) = (
-            Reading::known(
-                span(uptime(qemu, now)) + at.since(moment(now)),
-                at,
-                Source::Proc,
-            ),
+            Reading::known(span(uptime(qemu, now)) + at.since(moment(now)), at, Source::Proc),
             qemu.is_resumed,
         );
 
         let limit = vm.config.cpulimit;
-        let cores = limit
-            .map_or(f64::INFINITY, Cores::as_f64)
-            .min(qemu.online.into());
+        let cores = limit.map_or(f64::INFINITY, Cores::as_f64).min(qemu.online.into());
         view.cpu.usage = cpu_usage(vm, cores, now, since);
         view.cpu.idle = qemu.vcpus - qemu.online;
         view.cpu.vcpus = Reading::known(qemu.vcpus, at, Source::Proc);
@@ -381,16 +336,14 @@ impl Watch {
         let devices = self.memory.unwrap();
         (memory.virtio_mem, memory.guest_total) =
             (devices.virtio_mem, statistics.map(|it| mib(it.total)));
-        memory.offline = self.tracker.offline(MemorySize {
-            virtio_mem: devices.virtio_mem,
-            ..memory_size(qemu)
-        });
+        memory.offline = self
+            .tracker
+            .offline(MemorySize { virtio_mem: devices.virtio_mem, ..memory_size(qemu) });
         let actual = actual + devices.growth().0 as i64;
         memory.killed = self.tracker.kills();
         let is_full = statistics.is_some_and(|it| it.available - it.cache < 128);
         let reads = qemu.programs.disk_reads(qemu.cache).filter(|_| is_full);
-        self.full_since
-            .take_if(|(_, size)| reads.is_none() || actual > *size);
+        self.full_since.take_if(|(_, size)| reads.is_none() || actual > *size);
         if let Some(read) = reads
             && now - self.full_since.get_or_insert((now, actual)).0 >= MISSES_SHOW
         {
@@ -400,10 +353,8 @@ impl Watch {
         let is_known = known.is_some();
         memory.need = match known {
             Some(need) => need,
-            None => fixture::memory_need(resident as u64).map(|need| MemoryNeed {
-                includes_cache: true,
-                ..need
-            }),
+            None => fixture::memory_need(resident as u64)
+                .map(|need| MemoryNeed { includes_cache: true, ..need }),
         };
         if let (false, Reading::Known { at, .. }) = (is_known, &mut memory.need) {
             *at = moment(read);
@@ -417,11 +368,8 @@ impl Watch {
 fn stopped(vm: &Vm<'_>) -> VmView {
     let (config, mut view) = (&vm.config, fixture::vm(vm.guest.id));
     (view.id, view.name) = (vm_id(vm.guest.id), config.name.clone());
-    (view.tags, view.lock, view.pending) = (
-        config.tags.clone(),
-        config.lock.clone(),
-        config.pending.clone(),
-    );
+    (view.tags, view.lock, view.pending) =
+        (config.tags.clone(), config.lock.clone(), config.pending.clone());
     view.configured_options = config.configured_options();
     view.cpu.most_vcpus = config.useful_vcpus().min(config.next().most_vcpus());
     view.cpu.configured = config.plugged_vcpus();
@@ -434,11 +382,8 @@ fn stopped(vm: &Vm<'_>) -> VmView {
     (balloon.configured, balloon.shares, balloon.most) =
         (config.balloon, config.shares, config.pending_memory);
     let why = "the guest does not run";
-    (view.power, view.can, view.uptime) = (
-        Power::Stopped,
-        Capabilities::none(why),
-        Reading::unknown(why),
-    );
+    (view.power, view.can, view.uptime) =
+        (Power::Stopped, Capabilities::none(why), Reading::unknown(why));
     (view.memory.resident, view.memory.touched) = (Reading::unknown(why), Reading::unknown(why));
     (view.memory.total, view.memory.balloon.actual) =
         (Reading::unknown(why), Reading::unknown(why));
@@ -462,11 +407,7 @@ fn outline(vm: &Vm<'_>, qemu: &Qemu, reports: bool, settings: &Settings) -> VmVi
         &settings.after_opt_in(&candidate(vm)).unwrap(),
         &config.configured_options(),
     );
-    let wish = TargetSize {
-        cpu: limits.cpu_max,
-        memory: limits.memory_max,
-        host_cpus: CPUS,
-    };
+    let wish = TargetSize { cpu: limits.cpu_max, memory: limits.memory_max, host_cpus: CPUS };
     view.can = capabilities(config, Some(running), wish);
     view
 }
@@ -498,10 +439,7 @@ fn guest_stats(guest: &Guest, statistics: Statistics) -> GuestStats {
 /// The answers of the monitor of `qemu`, whose guest has reported its `available` memory at the time of the `last_update`.
 fn answers(qemu: &Qemu, last_update: Option<Moment>, available: Option<Mib>) -> Answers {
     Answers {
-        balloon: Ok(Some(Balloon {
-            actual: mib(qemu.actual),
-            max_mem: Some(mib(qemu.memory)),
-        })),
+        balloon: Ok(Some(Balloon { actual: mib(qemu.actual), max_mem: Some(mib(qemu.memory)) })),
         guest_stats: Ok(Some(GuestStats {
             last_update,
             available,

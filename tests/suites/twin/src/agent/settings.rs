@@ -26,20 +26,11 @@ pub(super) fn of(day: &Day) -> Settings {
             profile.memory.method = MemoryMethod::Balloon;
         }
     }
-    let by_profile = with_ceiling
-        .into_iter()
-        .map(|(name, own)| (name, Ok(Box::new(own))));
-    let entry = VmEntry {
-        profile: None,
-        by_profile: by_profile.collect(),
-    };
-    let vms = day
-        .guests
-        .iter()
-        .filter(|guest| guest.system == System::Linux && guest.plugs.is_none());
-    settings
-        .vms
-        .extend(vms.map(|guest| (vm_id(guest.id), entry.clone())));
+    let by_profile = with_ceiling.into_iter().map(|(name, own)| (name, Ok(Box::new(own))));
+    let entry = VmEntry { profile: None, by_profile: by_profile.collect() };
+    let vms =
+        day.guests.iter().filter(|guest| guest.system == System::Linux && guest.plugs.is_none());
+    settings.vms.extend(vms.map(|guest| (vm_id(guest.id), entry.clone())));
     settings
 }
 
@@ -62,9 +53,7 @@ impl NotifySection for NoChannels {
 
 /// The file of the quick start, and the one with which all guests share the node.
 fn readme_files() -> [Settings; 2] {
-    let mut blocks = include_str!("../../../../../README.md")
-        .split("```yaml\n")
-        .skip(1);
+    let mut blocks = include_str!("../../../../../README.md").split("```yaml\n").skip(1);
     std::array::from_fn(|_| {
         let (text, _) = blocks.next().unwrap().split_once("```").unwrap();
         let read = vm_autoscale_config::read::<NoChannels>(text.as_bytes(), Path::new("README.md"));
@@ -75,24 +64,13 @@ fn readme_files() -> [Settings; 2] {
 /// The README's settings with the VMIDs of `day`.
 fn from_readme(day: &Day) -> Settings {
     let [mut settings, sharing] = readme_files();
-    let has = |listing| {
-        day.guests
-            .iter()
-            .any(|guest| guest.listing == Some(listing))
-    };
-    let example = if has(Listing::Shares) {
-        &sharing
-    } else {
-        &settings
-    };
+    let has = |listing| day.guests.iter().any(|guest| guest.listing == Some(listing));
+    let example = if has(Listing::Shares) { &sharing } else { &settings };
     let grows = example.vms[&vm_id(EXAMPLE)].clone();
     let shares = VmEntry {
         profile: None,
-        by_profile: [(
-            "default".to_owned(),
-            Ok(Box::new(sharing.profiles["default"].clone())),
-        )]
-        .into(),
+        by_profile: [("default".to_owned(), Ok(Box::new(sharing.profiles["default"].clone())))]
+            .into(),
     };
 
     if let Some(percent) = day.max_memory {
@@ -119,45 +97,28 @@ fn with_profiles() -> Settings {
     let mut settings = Settings::default();
     let mut large = settings.profiles["default"].clone();
     let twice = Percentage::try_from("200%".to_owned()).ok();
-    (
-        large.profile,
-        large.relative.cpu_max,
-        large.relative.memory_max,
-    ) = ("large".to_owned(), twice, twice);
+    (large.profile, large.relative.cpu_max, large.relative.memory_max) =
+        ("large".to_owned(), twice, twice);
     large.memory.grow_for_cache = true;
     let by_threshold = VmSettings {
         profile: "threshold".to_owned(),
         policy: PolicyKind::Threshold,
         ..large.clone()
     };
-    settings
-        .profiles
-        .insert(by_threshold.profile.clone(), by_threshold);
-    let mut preparing = VmSettings {
-        profile: "preparing".to_owned(),
-        prepare: true,
-        ..large.clone()
-    };
+    settings.profiles.insert(by_threshold.profile.clone(), by_threshold);
+    let mut preparing =
+        VmSettings { profile: "preparing".to_owned(), prepare: true, ..large.clone() };
     preparing.cpu.rule.shrink = Shrink::Always;
-    settings
-        .profiles
-        .extend([large, preparing].map(|own| (own.profile.clone(), own)));
+    settings.profiles.extend([large, preparing].map(|own| (own.profile.clone(), own)));
     let mut shrinking = settings.profiles["default"].clone();
     (shrinking.profile, shrinking.shrink) = ("shrinking".to_owned(), Shrink::Always);
-    settings
-        .profiles
-        .insert(shrinking.profile.clone(), shrinking);
+    settings.profiles.insert(shrinking.profile.clone(), shrinking);
     let mut fixed = settings.profiles["default"].clone();
-    let recommending = VmSettings {
-        profile: "recommending".to_owned(),
-        mode: Mode::Recommend,
-        ..fixed.clone()
-    };
+    let recommending =
+        VmSettings { profile: "recommending".to_owned(), mode: Mode::Recommend, ..fixed.clone() };
     fixed.profile = "fixed".to_owned();
     fixed.cpu.method = CpuMethod::Off;
     fixed.memory.method = MemoryMethod::Off;
-    settings
-        .profiles
-        .extend([recommending, fixed].map(|own| (own.profile.clone(), own)));
+    settings.profiles.extend([recommending, fixed].map(|own| (own.profile.clone(), own)));
     settings
 }

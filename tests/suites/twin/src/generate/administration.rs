@@ -28,10 +28,7 @@ impl Draw {
         let mut day = Self::day_with(seed, rng.fork(), None, adapt);
         // These VMs get edits of their own.
         let preparing = Vec::from_iter(
-            day.guests
-                .iter()
-                .filter(|guest| guest.tag == Some(PREPARING))
-                .map(|guest| guest.id),
+            day.guests.iter().filter(|guest| guest.tag == Some(PREPARING)).map(|guest| guest.id),
         );
         day.events.retain(|event| !matches!(event.what, What::Edit { vm, .. } | What::Command { vm, .. } if preparing.contains(&vm)));
         Self { rng, day }
@@ -46,11 +43,7 @@ impl Draw {
 
     pub(super) fn preparing_guests(&mut self) {
         for index in 0..self.day.guests.len() {
-            let quirks = [
-                Quirk::NoBalloonDriver,
-                Quirk::ClearsMemory,
-                Quirk::LeavesVcpusOffline,
-            ];
+            let quirks = [Quirk::NoBalloonDriver, Quirk::ClearsMemory, Quirk::LeavesVcpusOffline];
             let quirk = self.chance(45).then(|| self.pick(&quirks));
             let is_chosen = self.chance(70);
             let guest = &mut self.day.guests[index];
@@ -97,15 +90,9 @@ impl Draw {
         let (vm, mib) = (guest.id, guest.memory * self.pick(&[125, 175]) / 100);
         let mut edits = vec![Edit::Resize(mib)];
         edits.extend(self.chance(50).then_some(Edit::Cores(guest.cores + 1)));
-        let runs = if self.chance(25) {
-            vec![at, at + 300]
-        } else {
-            vec![at]
-        };
+        let runs = if self.chance(25) { vec![at, at + 300] } else { vec![at] };
         for at in runs {
-            edits
-                .iter()
-                .for_each(|edit| self.add(at, What::Edit { vm, edit: *edit }));
+            edits.iter().for_each(|edit| self.add(at, What::Edit { vm, edit: *edit }));
             let at = at + self.pick(&[0, 0, 60, 200]);
             self.add(at, What::PowerCycle { vm });
         }
@@ -121,23 +108,14 @@ impl Draw {
         };
         self.day.guests.push(clone.clone());
         self.add(at, What::Save { vm: source.id });
-        self.add(
-            at,
-            What::Restore {
-                vm,
-                from: source.id,
-            },
-        );
+        self.add(at, What::Restore { vm, from: source.id });
         self.resize(at, &clone);
         self.add(at + FOLLOWS_WARNING, What::PowerCycle { vm });
     }
 
     /// A VM that another node has reduced opts out there, and migrates in.
     fn arrival_without_opt_in(&mut self) {
-        let Some(like) = self
-            .guests_where(|guest| guest.system == System::Linux)
-            .pop()
-        else {
+        let Some(like) = self.guests_where(|guest| guest.system == System::Linux).pop() else {
             return;
         };
         let (vm, reduced_to) = (148, Some(like.memory / 2));

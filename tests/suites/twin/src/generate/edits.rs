@@ -17,12 +17,7 @@ pub fn edited_day(seed: u64) -> Day {
     let mut draw = Draw::preparing_day(seed, Draw::preparing_guests_with_auto_ballooning);
     let mut guests = draw.guests_where(|guest| guest.tag == Some(PREPARING));
     for guest in &guests {
-        let mut admin = Admin {
-            draw: &mut draw,
-            created: guest,
-            present: guest.clone(),
-            at: 0,
-        };
+        let mut admin = Admin { draw: &mut draw, created: guest, present: guest.clone(), at: 0 };
         admin.first_hour();
         admin.later_episodes();
     }
@@ -251,15 +246,7 @@ impl Admin<'_> {
         let mib = self.present.memory * percent / 100 - self.present.need_at_rest();
         if mib > 0 {
             let (vm, speed, lasts) = (self.created.id, SLOW_RISE, HOLDS);
-            self.draw.add_rise(
-                self.at,
-                What::Rise {
-                    vm,
-                    mib,
-                    speed,
-                    lasts,
-                },
-            );
+            self.draw.add_rise(self.at, What::Rise { vm, mib, speed, lasts });
             self.at += (mib / speed) as u32 + 60;
         }
     }

@@ -155,11 +155,8 @@ impl Draw {
             backup, backup, NoQuorum, NoQuorum, HaFreeze, SlowQm, FailingQm, Overload, AgentDown,
             Pause,
         ]);
-        let lasts = if trouble == AgentDown && self.chance(60) {
-            2
-        } else {
-            self.rng.u32(60..1800)
-        };
+        let lasts =
+            if trouble == AgentDown && self.chance(60) { 2 } else { self.rng.u32(60..1800) };
         self.add(at, What::Trouble { trouble, lasts });
     }
 
@@ -173,11 +170,7 @@ impl Draw {
             30..45 => self.add(at, What::RebootInside { vm }),
             45..50 => self.add(at, What::MigrateOut { vm }),
             50..68 => {
-                for (guest, at) in self
-                    .guests_where(is_elsewhere)
-                    .iter()
-                    .zip((at..).step_by(3))
-                {
+                for (guest, at) in self.guests_where(is_elsewhere).iter().zip((at..).step_by(3)) {
                     self.add(at, What::Failover { vm: guest.id });
                     self.rise_after_arrival(at, guest);
                 }
@@ -194,13 +187,7 @@ impl Draw {
     fn migration(&mut self, at: u32) {
         if let Some(guest) = self.guest_where(is_elsewhere) {
             let speed = self.pick(&[110, 250]);
-            self.add(
-                at,
-                What::MigrateIn {
-                    vm: guest.id,
-                    speed,
-                },
-            );
+            self.add(at, What::MigrateIn { vm: guest.id, speed });
             self.rise_after_arrival(at, &guest);
         }
     }
@@ -220,16 +207,9 @@ impl Draw {
     }
 
     fn command(&mut self, at: u32, guest: &Guest) {
-        let prepare = Command::Prepare {
-            deflate_on_oom: self.chance(40),
-        };
-        let command = self.pick(&[
-            prepare,
-            prepare,
-            Command::Undo,
-            Command::Release,
-            Command::Manage,
-        ]);
+        let prepare = Command::Prepare { deflate_on_oom: self.chance(40) };
+        let command =
+            self.pick(&[prepare, prepare, Command::Undo, Command::Release, Command::Manage]);
         self.order(at, guest.id, command);
     }
 

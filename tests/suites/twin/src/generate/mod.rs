@@ -47,31 +47,19 @@ pub fn day(seed: u64) -> Day {
 
 /// `day` on a node that has twice the memory for its configured sizes.
 pub fn roomy(day: &Day) -> Day {
-    Day {
-        memory: day.memory * 2,
-        ..day.clone()
-    }
+    Day { memory: day.memory * 2, ..day.clone() }
 }
 
 /// `day` in which most managed guests opt out after the agent can have reduced them, some while it is stopped. Later, a VM leaves the node.
 pub fn with_opt_outs(day: &Day) -> Day {
-    let mut draw = Draw {
-        rng: Rng::with_seed(day.seed),
-        day: day.clone(),
-    };
+    let mut draw = Draw { rng: Rng::with_seed(day.seed), day: day.clone() };
     for guest in day.guests.iter().filter(|guest| guest.tag.is_some()) {
         let at = draw.rng.u32(2 * 3600..END - 4 * 3600);
         if draw.chance(25) {
             continue;
         }
         if draw.chance(30) {
-            draw.add(
-                at - 5,
-                What::Trouble {
-                    trouble: Trouble::AgentDown,
-                    lasts: 60,
-                },
-            );
+            draw.add(at - 5, What::Trouble { trouble: Trouble::AgentDown, lasts: 60 });
         }
         let edit = Edit::OptOut(draw.pick(&OptOut::ALL));
         draw.add(at, What::Edit { vm: guest.id, edit });
@@ -87,10 +75,7 @@ pub fn with_opt_outs(day: &Day) -> Day {
 
 /// `day` in which the VMs that may grow run a database or a backup for hours. Some databases fit into the maximum, and some do not.
 pub fn with_databases(day: &Day) -> Day {
-    let mut draw = Draw {
-        rng: Rng::with_seed(day.seed),
-        day: day.clone(),
-    };
+    let mut draw = Draw { rng: Rng::with_seed(day.seed), day: day.clone() };
     for guest in draw.guests_where(|guest| guest.may_grow() && !guest.is_container()) {
         let what = What::Reads {
             vm: guest.id,
@@ -111,11 +96,7 @@ pub fn with_databases(day: &Day) -> Day {
 /// `day` with the balloons of KVM, in which the Linux VMs can have virtio-mem. Most of them are a stock Debian 12 with the guest agent.
 pub fn with_virtio_mem(day: &Day) -> Day {
     let (mut rng, mut day) = (Rng::with_seed(day.seed), on_kvm(day));
-    for guest in day
-        .guests
-        .iter_mut()
-        .filter(|guest| guest.system == System::Linux)
-    {
+    for guest in day.guests.iter_mut().filter(|guest| guest.system == System::Linux) {
         guest.has_ceiling = false;
         guest.plugs = Some(match rng.u32(..100) {
             ..55 => Plugs::Stock,
@@ -130,10 +111,7 @@ pub fn with_virtio_mem(day: &Day) -> Day {
 
 /// `day` with the balloons of KVM.
 pub fn on_kvm(day: &Day) -> Day {
-    Day {
-        balloon: BalloonSpeed::KVM,
-        ..day.clone()
-    }
+    Day { balloon: BalloonSpeed::KVM, ..day.clone() }
 }
 
 /// What prevents an OOM kill in the seconds that ballooning takes.
@@ -164,10 +142,7 @@ pub fn day_at(seed: u64, ratio: f64, protection: Protection) -> Day {
         protect(&mut day, protection);
         day
     };
-    std::iter::repeat_with(draw)
-        .take(1000)
-        .find(fits_at_rest)
-        .unwrap()
+    std::iter::repeat_with(draw).take(1000).find(fits_at_rest).unwrap()
 }
 
 /// Gives the node and the VMs of `day` this `protection`.
@@ -286,18 +261,14 @@ impl Draw {
                 _ => Some("autoscale"),
             };
             let base = self.rng.i64(500..=memory / 5);
-            let balloon = self
-                .chance(ballooned)
-                .then_some((base + 1024).max(memory / 4));
+            let balloon = self.chance(ballooned).then_some((base + 1024).max(memory / 4));
             let is_reduced = tag.is_some() && self.chance(70);
             let begins = if index < running {
                 Begins::Running
             } else if self.chance(55) {
                 Begins::Stopped
             } else {
-                Begins::Elsewhere {
-                    reduced_to: is_reduced.then_some(memory / 2),
-                }
+                Begins::Elsewhere { reduced_to: is_reduced.then_some(memory / 2) }
             };
             let guest = Guest {
                 id: 101 + index,
@@ -305,11 +276,7 @@ impl Draw {
                 balloon,
                 cores: self.pick(&[2, 4]),
                 tag,
-                system: if is_windows {
-                    System::Windows
-                } else {
-                    System::Linux
-                },
+                system: if is_windows { System::Windows } else { System::Linux },
                 reports_stalls: !is_windows && self.chance(50),
                 onlines_dimms: self.chance(60),
                 deflates_on_oom: false,
@@ -337,9 +304,7 @@ impl Draw {
                 balloon: None,
                 cores: self.pick(&[2, 4]),
                 tag: self.pick(&[None, Some("autoscale"), Some(LARGE), Some(SHRINKING)]),
-                system: System::Container {
-                    has_huge_pages: self.chance(30),
-                },
+                system: System::Container { has_huge_pages: self.chance(30) },
                 reports_stalls: true,
                 onlines_dimms: false,
                 deflates_on_oom: false,
@@ -384,9 +349,7 @@ impl Draw {
             return guests.map(|guest| guest.memory).sum::<i64>() * 100 / percent;
         }
         let process = |guest: &Guest| if guest.is_container() { 0 } else { QEMU };
-        let sizes: i64 = guests
-            .map(|guest| self.day.largest_size(guest) + process(guest))
-            .sum();
+        let sizes: i64 = guests.map(|guest| self.day.largest_size(guest) + process(guest)).sum();
         OWN_USE + RESERVE + sizes + sizes * spare / 100
     }
 }

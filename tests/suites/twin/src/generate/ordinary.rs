@@ -48,13 +48,7 @@ pub fn ordinary_day(seed: u64) -> Day {
     let chains = [in_first_hour, draw.time(), draw.time()].map(|at| draw.pipeline(at));
     for guest in draw.guests_where(|guest| guest.capped_cores() < guest.cores) {
         let at = draw.time();
-        draw.add(
-            at,
-            What::Busy {
-                vm: guest.id,
-                lasts: 600,
-            },
-        );
+        draw.add(at, What::Busy { vm: guest.id, lasts: 600 });
     }
     let spare = draw.pick(&[0, 0, 10, 25]);
     draw.releases_during_jobs(&chains);
@@ -97,13 +91,7 @@ impl Draw {
         for job in chains {
             for guest in self.guests_where(|guest| guest.id != job.vm && !guest.is_container()) {
                 let at = job.peaks.saturating_sub(200);
-                self.add(
-                    at,
-                    What::Busy {
-                        vm: guest.id,
-                        lasts: 300,
-                    },
-                );
+                self.add(at, What::Busy { vm: guest.id, lasts: 300 });
             }
         }
     }
@@ -126,10 +114,7 @@ impl Draw {
 
     /// Adds a VM that pvestatd holds at its minimum on a full node.
     fn small_auto_ballooned_vm(&mut self) {
-        self.day.guests.push(Guest {
-            balloon: Some(1024),
-            ..Self::unmanaged_vm(160, 2048)
-        });
+        self.day.guests.push(Guest { balloon: Some(1024), ..Self::unmanaged_vm(160, 2048) });
     }
 
     fn unmanaged_vm(id: u32, memory: i64) -> Guest {
@@ -203,11 +188,7 @@ impl Draw {
             let speed = rise_speed(&mut self.rng);
             let lasts = self.rng.u32(120..600);
             let end = self.program(at, &guest, percent, speed, lasts);
-            last = Some(LastJob {
-                vm: guest.id,
-                peaks: end - lasts,
-                ends: end,
-            });
+            last = Some(LastJob { vm: guest.id, peaks: end - lasts, ends: end });
             at = end + self.rng.u32(5..60);
         }
         let last = last.unwrap();
@@ -218,13 +199,7 @@ impl Draw {
             if trouble == Trouble::AgentDown {
                 self.add(at, What::StopService);
             }
-            self.add(
-                at,
-                What::Trouble {
-                    trouble,
-                    lasts: 900,
-                },
-            );
+            self.add(at, What::Trouble { trouble, lasts: 900 });
         }
         for guest in self.guests_where(|guest| !guest.may_grow()) {
             at += self.rng.u32(5..20);

@@ -16,11 +16,7 @@ const REACTS_WITHIN: u32 = 2;
 
 impl Judge {
     pub(super) fn check_administered(&mut self, world: &World<'_>) {
-        for vm in world
-            .vms
-            .iter()
-            .filter(|vm| vm.guest.tag == Some(PREPARING))
-        {
+        for vm in world.vms.iter().filter(|vm| vm.guest.tag == Some(PREPARING)) {
             self.check_next_start(world, vm);
             self.check_online_vcpus(world, vm);
         }
@@ -29,9 +25,7 @@ impl Judge {
     /// Reports each fault in the next start of `vm` that the agent has had the time to correct.
     fn check_next_start(&mut self, world: &World<'_>, vm: &Vm<'_>) {
         let (id, now) = (vm.guest.id, world.now);
-        let troubles = HINDRANCES
-            .iter()
-            .chain(&[Trouble::AgentDown, Trouble::Pause]);
+        let troubles = HINDRANCES.iter().chain(&[Trouble::AgentDown, Trouble::Pause]);
         let works = self.has_agent
             && now < END
             && world.obstacle(id).is_none()
@@ -79,10 +73,8 @@ impl Judge {
     pub(super) fn check_squeeze(&mut self, world: &World<'_>, id: u32, at: u32, need: i64) {
         let was_absent = self.is_recent(world, self.stopped.max(self.paused), CATCHES_UP);
         if self.has_agent && !was_absent && world.now - at >= REACTS_WITHIN {
-            let what = format!(
-                "VM {id} used {need} MiB at the edit of {}, and loses a process",
-                time(at)
-            );
+            let what =
+                format!("VM {id} used {need} MiB at the edit of {}, and loses a process", time(at));
             self.fail(world, Kind::EditSqueezes, what);
         }
     }

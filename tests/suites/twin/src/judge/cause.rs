@@ -17,8 +17,7 @@ pub(super) const PVESTATD_RETURNS: u32 = 900;
 const MARGIN: i64 = 128;
 
 pub(super) fn is_above_size(vm: &Vm<'_>) -> bool {
-    vm.usable()
-        .is_some_and(|has| has > vm.configured_size + 256)
+    vm.usable().is_some_and(|has| has > vm.configured_size + 256)
 }
 
 /// The memory that the node and the programs of its guests need now.
@@ -40,16 +39,10 @@ pub(super) fn most_with_growth(world: &World<'_>) -> i64 {
         let above = |least: vm_autoscale_model::Mib| vm.usable() > Some(least.0 as i64);
         !gives_memory(vm) && least.is_some_and(above)
     };
-    let target = world
-        .vms
-        .iter()
-        .any(can_shrink)
-        .then_some(BALLOONING_TARGET);
+    let target = world.vms.iter().any(can_shrink).then_some(BALLOONING_TARGET);
     let lines = world.day.max_memory.into_iter().chain(target);
     let memory = world.day.memory;
-    lines
-        .map(|percent| memory * percent / 100)
-        .fold(memory - RESERVE, i64::min)
+    lines.map(|percent| memory * percent / 100).fold(memory - RESERVE, i64::min)
 }
 
 /// The memory of the node that `growing` cannot get. Another VM with a range keeps its need or half of its size, and any other guest
@@ -59,8 +52,7 @@ pub(super) fn kept_from_growth(world: &World<'_>, growing: &Vm<'_>) -> i64 {
         if vm.guest.id == growing.guest.id {
             QEMU
         } else if gives_memory(vm) {
-            vm.resident()
-                .min(QEMU + vm.need().max(vm.configured_size / 2))
+            vm.resident().min(QEMU + vm.need().max(vm.configured_size / 2))
         } else {
             vm.resident()
         }
@@ -103,16 +95,10 @@ impl Judge {
         };
         let had_room_made = |vm: &Vm<'_>| {
             has_arrived(vm)
-                && self.is_recent(
-                    world,
-                    self.made_room.get(&vm.guest.id).copied(),
-                    FILLS_WITHIN,
-                )
+                && self.is_recent(world, self.made_room.get(&vm.guest.id).copied(), FILLS_WITHIN)
         };
-        let is_booting = |vm: &Vm<'_>| {
-            vm.programs()
-                .is_some_and(|programs| !programs.is_up(vm.guest))
-        };
+        let is_booting =
+            |vm: &Vm<'_>| vm.programs().is_some_and(|programs| !programs.is_up(vm.guest));
         let is_rising = |vm: &Vm<'_>| vm.programs().is_some_and(|programs| programs.is_rising());
         let node_boots = world.shuts_down_until > 0
             && (world.shuts_down_until..=world.up_at + FILLS_WITHIN).contains(&now);
@@ -127,23 +113,11 @@ impl Judge {
             ),
             (needs(world) > world.day.memory, HostCause::NeedsExceedNode),
             (any(&has_deflated), HostCause::DeflateOnOom),
-            (
-                world.day.sizes_fit && any(&is_above_size),
-                HostCause::GrownGuest,
-            ),
-            (
-                self.is_recent(world, self.hindered, CATCHES_UP),
-                HostCause::ReclaimHindered,
-            ),
+            (world.day.sizes_fit && any(&is_above_size), HostCause::GrownGuest),
+            (self.is_recent(world, self.hindered, CATCHES_UP), HostCause::ReclaimHindered),
             (any(&had_room_made), HostCause::StartAfterMakeRoom),
-            (
-                any(&|vm| vm.guest.is_windows() && is_booting(vm)),
-                HostCause::WindowsBoots,
-            ),
-            (
-                self.is_recent(world, self.committed, FILLS_WITHIN),
-                HostCause::AfterCommand,
-            ),
+            (any(&|vm| vm.guest.is_windows() && is_booting(vm)), HostCause::WindowsBoots),
+            (self.is_recent(world, self.committed, FILLS_WITHIN), HostCause::AfterCommand),
             (node_boots, HostCause::NodeBoots),
             (any(&has_arrived), HostCause::Arrival),
             (any(&is_rising), HostCause::ProgramRises),
@@ -172,10 +146,8 @@ impl Judge {
                 .any(|other| other.guest.id != vm.guest.id && other.runs() && is_enlarged(other));
         // Released VMs have taken that memory by `deflate-on-oom`, and the node has none left. The agent may not shrink them.
         let taken = |other: &Vm<'_>| {
-            let qemu = other
-                .qemu
-                .as_ref()
-                .filter(|qemu| qemu.deflates_on_oom && !other.is_managed());
+            let qemu =
+                other.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom && !other.is_managed());
             qemu.map_or(0, |qemu| (qemu.allocated() - other.configured_size).max(0))
         };
         let is_full = world.day.memory - world.available() + lacks > most_with_growth(world);
@@ -214,40 +186,23 @@ impl Judge {
                 GuestCause::AutoBallooning,
             ),
             (!is_managed, GuestCause::Unmanaged),
-            (
-                is_stopped && world.now <= world.shuts_down_until,
-                GuestCause::NodeShutdown,
-            ),
+            (is_stopped && world.now <= world.shuts_down_until, GuestCause::NodeShutdown),
             (is_stopped, GuestCause::AgentStopped),
-            (
-                self.is_recent(world, self.paused, CATCHES_UP),
-                GuestCause::Paused,
-            ),
-            (
-                matches!(vm.place, Place::Leaving { .. }),
-                GuestCause::Migration,
-            ),
+            (self.is_recent(world, self.paused, CATCHES_UP), GuestCause::Paused),
+            (matches!(vm.place, Place::Leaving { .. }), GuestCause::Migration),
             (need > vm.next_size(), GuestCause::PendingSmallerMemory),
             (victim == Victim::System, GuestCause::TooSmallAtRest),
-            (
-                is_at_reserve && world.vms.iter().any(has_grown),
-                GuestCause::GrownNeighbour,
-            ),
+            (is_at_reserve && world.vms.iter().any(has_grown), GuestCause::GrownNeighbour),
             (is_at_reserve, GuestCause::NodeAtReserve),
             (guest.is_container(), GuestCause::ReducedContainer),
             (speed > MODERATE_RISE, GuestCause::FastRise),
             (speed > SLOW_RISE, GuestCause::ModerateRise),
-            (
-                is_hindered || world.has(Trouble::Backup { vm: id }),
-                GuestCause::SlowRiseInTrouble,
-            ),
+            (is_hindered || world.has(Trouble::Backup { vm: id }), GuestCause::SlowRiseInTrouble),
         ];
         first(causes).unwrap_or(GuestCause::SlowRise)
     }
 }
 
 fn first<T>(causes: impl IntoIterator<Item = (bool, T)>) -> Option<T> {
-    causes
-        .into_iter()
-        .find_map(|(applies, cause)| applies.then_some(cause))
+    causes.into_iter().find_map(|(applies, cause)| applies.then_some(cause))
 }

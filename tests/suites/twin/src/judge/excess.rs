@@ -26,11 +26,7 @@ impl Judge {
             let peak = excess.peaks.entry(vm.guest.id).or_default();
             *peak = vm.need().max(*peak);
             // The balloon of a booting VM is empty, so its target counts.
-            let size = vm
-                .qemu
-                .as_ref()
-                .map(|qemu| qemu.target_size())
-                .or(vm.usable());
+            let size = vm.qemu.as_ref().map(|qemu| qemu.target_size()).or(vm.usable());
             let configured = world.largest_size(vm);
             excess.held += (size.unwrap_or(0) - configured.max(*peak)).max(0);
         }

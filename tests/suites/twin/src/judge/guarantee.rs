@@ -33,11 +33,7 @@ pub(super) fn is_beyond_stated_rates(world: &World<'_>, vm: &Vm<'_>, victim: Vic
 /// Whether the present needs of all guests fit the node, if the guest `id` has this `need`.
 pub(super) fn needs_fit(world: &World<'_>, id: u32, need: i64) -> bool {
     let of_guest = |vm: &Vm<'_>| {
-        if vm.guest.id == id {
-            QEMU + need + MARGIN
-        } else {
-            present_need(vm)
-        }
+        if vm.guest.id == id { QEMU + need + MARGIN } else { present_need(vm) }
     };
     OWN_USE + world.vms.iter().map(of_guest).sum::<i64>() <= most_with_growth(world)
 }

@@ -136,10 +136,7 @@ pub enum GuestCause {
 impl Kind {
     /// Whether a guest has lost a process, or has not started.
     pub fn is_loss(self) -> bool {
-        matches!(
-            self,
-            Self::HostKill(_) | Self::GuestKill(_) | Self::StartRefused
-        )
+        matches!(self, Self::HostKill(_) | Self::GuestKill(_) | Self::StartRefused)
     }
 
     /// Whether no day may have this failure.

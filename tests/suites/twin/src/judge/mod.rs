@@ -46,13 +46,8 @@ const RISE_EXPLAINS: u32 = 660;
 const RISE_EXPLAINS_BOOT: u32 = 1260;
 
 /// The troubles in which the agent can return memory, but cannot reclaim any in time.
-const HINDRANCES: [Trouble; 5] = [
-    Trouble::NoQuorum,
-    Trouble::HaFreeze,
-    Trouble::SlowQm,
-    Trouble::FailingQm,
-    Trouble::Overload,
-];
+const HINDRANCES: [Trouble; 5] =
+    [Trouble::NoQuorum, Trouble::HaFreeze, Trouble::SlowQm, Trouble::FailingQm, Trouble::Overload];
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Failure {
@@ -121,19 +116,13 @@ pub struct Findings {
 
 impl Findings {
     pub fn count(&self, is_counted: impl Fn(Kind) -> bool) -> usize {
-        self.failures
-            .iter()
-            .filter(|failure| is_counted(failure.kind))
-            .count()
+        self.failures.iter().filter(|failure| is_counted(failure.kind)).count()
     }
 
     /// How many of the rises that `is_counted` accepts were lost, and how many there were.
     pub fn lost_rises(&self, is_counted: fn(&Rise) -> bool) -> (usize, usize) {
         let rises = self.rises.iter().filter(|rise| is_counted(rise));
-        (
-            rises.clone().filter(|rise| rise.is_lost).count(),
-            rises.count(),
-        )
+        (rises.clone().filter(|rise| rise.is_lost).count(), rises.count())
     }
 
     pub fn has_loss(&self) -> bool {
@@ -202,10 +191,7 @@ pub(crate) struct Judge {
 
 impl Judge {
     pub(crate) fn new(has_agent: bool) -> Self {
-        Self {
-            has_agent,
-            ..Self::default()
-        }
+        Self { has_agent, ..Self::default() }
     }
 
     fn fail(&mut self, world: &World<'_>, kind: Kind, what: String) {
@@ -218,10 +204,7 @@ impl Judge {
         self.watch_stops(world);
         let now = world.now;
         let is_hindered = HINDRANCES.iter().any(|trouble| world.has(*trouble));
-        self.stopped = world
-            .has(Trouble::AgentDown)
-            .then_some(now)
-            .or(self.stopped);
+        self.stopped = world.has(Trouble::AgentDown).then_some(now).or(self.stopped);
         if !world.has(Trouble::AgentDown) {
             self.ran = now;
         }
@@ -234,10 +217,7 @@ impl Judge {
             match event.what {
                 _ if !self.has_agent => {}
                 What::Rise { vm, mib, .. } => self.count_rise(world, world.vm(vm), mib),
-                What::Command {
-                    vm,
-                    command: Command::MakeRoom,
-                } => {
+                What::Command { vm, command: Command::MakeRoom } => {
                     self.made_room.insert(vm, now);
                 }
                 What::Start { vm } => self.check_made_room(world, world.vm(vm)),
@@ -261,12 +241,7 @@ impl Judge {
                     self.fail(world, Kind::RevertRefused, what);
                 }
                 Harm::Squeezed { at, need } => self.check_squeeze(world, id, at, need),
-                Harm::KilledInside {
-                    victim,
-                    need,
-                    has,
-                    was_taken,
-                } => {
+                Harm::KilledInside { victim, need, has, was_taken } => {
                     let cause = self.guest_cause(world, vm, victim, need);
                     let available = world.available();
                     let what = format!(
@@ -315,9 +290,7 @@ impl Judge {
 
     /// Whether pvestatd has caused a kill, and no growth has made it do so: there was none lately, or pvestatd still shrinks VMs without it.
     fn is_pvestatd_alone(&self, world: &World<'_>, cause: GuestCause) -> bool {
-        let shrinks_anyway = self
-            .grown
-            .is_some_and(|at| at + cause::CATCHES_UP < world.pressed);
+        let shrinks_anyway = self.grown.is_some_and(|at| at + cause::CATCHES_UP < world.pressed);
         cause == GuestCause::AutoBallooning
             && (shrinks_anyway || !self.is_recent(world, self.grown, cause::PVESTATD_RETURNS))
     }
@@ -365,20 +338,14 @@ impl Judge {
 
     fn lose(&mut self, world: &World<'_>, loss: Loss, kind: Kind, what: String, if_new: Vec<Kind>) {
         let index = self.findings.failures.len();
-        self.findings.losses.push(RecordedLoss {
-            loss,
-            index,
-            if_new,
-        });
+        self.findings.losses.push(RecordedLoss { loss, index, if_new });
         self.fail(world, kind, what);
     }
 
     /// Counts a rise by `mib`, if it has begun in this second.
     fn count_rise(&mut self, world: &World<'_>, vm: &Vm<'_>, mib: i64) {
         let rise = vm.programs().and_then(|programs| programs.rise);
-        let Some(has) = vm
-            .usable()
-            .filter(|_| rise.is_some_and(|rise| rise.at == world.now))
+        let Some(has) = vm.usable().filter(|_| rise.is_some_and(|rise| rise.at == world.now))
         else {
             return;
         };
@@ -395,10 +362,7 @@ impl Judge {
             at: world.now,
             is_possible,
             is_above_size: is_possible && peak > vm.configured_size,
-            is_reachable: vm
-                .qemu
-                .as_ref()
-                .is_none_or(|qemu| peak <= qemu.most_usable()),
+            is_reachable: vm.qemu.as_ref().is_none_or(|qemu| peak <= qemu.most_usable()),
             is_backed: cause::kept_from_growth(world, vm) + peak <= cause::most_with_growth(world),
             needs_return: is_reclaimed && has < peak.min(vm.configured_size - 1),
             is_lost: false,
@@ -407,10 +371,7 @@ impl Judge {
 
     /// Judges the free memory for a VM that has started in this second, if `make-room` has worked for it undisturbed.
     fn check_made_room(&mut self, world: &World<'_>, vm: &Vm<'_>) {
-        let (id, disturbed) = (
-            vm.guest.id,
-            self.stopped.max(self.paused).max(self.hindered),
-        );
+        let (id, disturbed) = (vm.guest.id, self.stopped.max(self.paused).max(self.hindered));
         let is_held = |at: &u32| world.now - at < MEMORY_IS_HELD && disturbed < Some(*at);
         let qemu = vm.qemu.as_ref().filter(|qemu| qemu.started == world.now);
         let Some(qemu) = qemu.filter(|_| self.made_room.get(&id).is_some_and(is_held)) else {
@@ -523,15 +484,9 @@ impl Judge {
         let is_constant = |at: &u32| *at > world.stirred + SETTLED && now < END;
         if let Some(at) = self.shrunk.remove(&id).filter(is_constant) {
             let after = now - at;
-            let kind = if after <= 20 {
-                Kind::OwnShrink
-            } else {
-                Kind::ShrinksAndGrows
-            };
-            let what = format!(
-                "guest {id} grew {after} s after a shrink: {change}: {}",
-                change.reason
-            );
+            let kind = if after <= 20 { Kind::OwnShrink } else { Kind::ShrinksAndGrows };
+            let what =
+                format!("guest {id} grew {after} s after a shrink: {change}: {}", change.reason);
             self.fail(world, kind, what);
         } else if change.to.value() > size
             && matches!(change.reason.cause(), Reason::CacheTooSmall { .. })

@@ -33,11 +33,7 @@ fn lacks(vm: &Vm<'_>) -> i64 {
         && vm.runs()
         && !vm.is_managed()
         && !vm.config.auto_ballooning().can_lower();
-    let has = vm
-        .qemu
-        .as_ref()
-        .map(|qemu| qemu.target_size())
-        .or(vm.usable());
+    let has = vm.qemu.as_ref().map(|qemu| qemu.target_size()).or(vm.usable());
     let configured = vm.configured_size.min(vm.next_size());
     let owed = (vm.size_until_power_cycle()).map_or(configured, |size| size.min(configured));
     match has {
@@ -48,10 +44,7 @@ fn lacks(vm: &Vm<'_>) -> i64 {
 
 /// The memory that is committed to no guest, beyond the reserve and the largest buffer of three times 4 %.
 fn spare(world: &World<'_>) -> i64 {
-    let committed: i64 = world
-        .vms
-        .iter()
-        .map(|vm| vm.committed().max(vm.usable().unwrap_or(0)))
-        .sum();
+    let committed: i64 =
+        world.vms.iter().map(|vm| vm.committed().max(vm.usable().unwrap_or(0))).sum();
     world.day.memory * 88 / 100 - OWN_USE - RESERVE - committed
 }

@@ -14,11 +14,7 @@ impl Judge {
         // A guest that keeps too much is judged itself.
         if world.day.sizes_fit && !world.vms.iter().any(|vm| keeps_more(world, vm)) {
             for id in waiting {
-                self.fail(
-                    world,
-                    Kind::ReleaseWaits,
-                    format!("guest {id} is not released"),
-                );
+                self.fail(world, Kind::ReleaseWaits, format!("guest {id} is not released"));
             }
         }
     }
@@ -28,11 +24,7 @@ impl Judge {
         for vm in world.vms.iter().filter(|vm| vm.is_here()) {
             let (id, guest) = (vm.guest.id, vm.guest);
             if waiting.contains(&id) {
-                self.fail(
-                    world,
-                    Kind::ReleaseNeverEnds,
-                    format!("guest {id} is not released"),
-                );
+                self.fail(world, Kind::ReleaseNeverEnds, format!("guest {id} is not released"));
                 continue;
             }
             let (mut configured, next) = (vm.configured.clone(), vm.config.next());
@@ -78,10 +70,7 @@ impl Judge {
             } else {
                 Kind::GuestNotRestored
             };
-            let what = format!(
-                "guest {id} keeps {has} MiB and {vcpus} vCPUs with {:?}",
-                vm.text
-            );
+            let what = format!("guest {id} keeps {has} MiB and {vcpus} vCPUs with {:?}", vm.text);
             self.fail(world, kind, what);
         }
     }
@@ -98,10 +87,7 @@ fn has_size_from_before_edit(vm: &Vm<'_>) -> bool {
 
 /// The size of the balloon or the limit of a running guest.
 fn given(vm: &Vm<'_>) -> Option<i64> {
-    vm.qemu
-        .as_ref()
-        .map(|qemu| qemu.allocated())
-        .or(vm.usable())
+    vm.qemu.as_ref().map(|qemu| qemu.allocated()).or(vm.usable())
 }
 
 /// Whether the guest has more than it was ever configured with.
@@ -125,10 +111,6 @@ pub fn differences(configured: &str, is: &str) -> String {
     if configured == is {
         String::new()
     } else {
-        format!(
-            "the file has {:?} in place of {:?}",
-            &is - &configured,
-            &configured - &is
-        )
+        format!("the file has {:?} in place of {:?}", &is - &configured, &configured - &is)
     }
 }

@@ -22,10 +22,7 @@ impl World<'_> {
     /// Gives a guest of the other node the balloon and the shared data that the agent of that node would.
     pub(super) fn reduce_elsewhere(&mut self, id: u32, size: i64) {
         let options = [("shares", "0".to_owned()), ("balloon", size.to_string())];
-        let (node, then) = (
-            other_node(),
-            moment(0) - std::time::Duration::from_secs(3600),
-        );
+        let (node, then) = (other_node(), moment(0) - std::time::Duration::from_secs(3600));
         authorize(&self.files, &node, vm_id(id), then).unwrap();
         record_intent(&self.files, &node, vm_id(id), &options, then).unwrap();
         let mut lines = ConfigLines::new(&self.vm(id).text);
@@ -60,28 +57,17 @@ impl World<'_> {
     /// Writes what follows from the troubles and the places: the quorum, the locks, and the lists of pmxcfs and HA.
     pub(super) fn write_cluster_state(&mut self) {
         self.files.lacks_quorum = self.has(Trouble::NoQuorum);
-        let state = if self.has(Trouble::HaFreeze) {
-            "freeze"
-        } else {
-            "started"
-        };
+        let state = if self.has(Trouble::HaFreeze) { "freeze" } else { "started" };
         let (mut list, mut resources, mut states) = (Vec::new(), String::new(), Vec::new());
         for guest in &self.day.guests {
             let (id, vm) = (guest.id, self.vm(guest.id));
             let node = if vm.is_here() { node() } else { other_node() };
-            let (kind, service) = if guest.is_container() {
-                ("lxc", "ct")
-            } else {
-                ("qemu", "vm")
-            };
-            list.push(format!(
-                r#""{id}": {{"node": "{node}", "type": "{kind}", "version": 1}}"#
-            ));
+            let (kind, service) = if guest.is_container() { ("lxc", "ct") } else { ("qemu", "vm") };
+            list.push(format!(r#""{id}": {{"node": "{node}", "type": "{kind}", "version": 1}}"#));
             if guest.has_ha {
                 resources += &format!("{service}: {id}\n\tstate started\n\n");
-                states.push(format!(
-                    r#""{service}:{id}": {{"node": "{node}", "state": "{state}"}}"#
-                ));
+                states
+                    .push(format!(r#""{service}:{id}": {{"node": "{node}", "state": "{state}"}}"#));
             }
             let lock = match vm.place {
                 Place::Leaving { .. } | Place::Arriving { .. } => Some("migrate"),
@@ -96,15 +82,9 @@ impl World<'_> {
         let (list, states) = (list.join(","), states.join(","));
         for (path, text) in [
             (".vmlist", format!(r#"{{"version": 1, "ids": {{{list}}}}}"#)),
-            (
-                ".members",
-                r#"{"nodename": "pve1", "version": 1}"#.to_owned(),
-            ),
+            (".members", r#"{"nodename": "pve1", "version": 1}"#.to_owned()),
             ("ha/resources.cfg", resources),
-            (
-                "ha/manager_status",
-                format!(r#"{{"service_status": {{{states}}}}}"#),
-            ),
+            ("ha/manager_status", format!(r#"{{"service_status": {{{states}}}}}"#)),
         ] {
             self.files.put(path, Some(&text));
         }

@@ -73,13 +73,9 @@ impl Container {
         let need = self.programs.size();
         let mut victim = None;
         if need > self.soft_limit {
-            self.programs
-                .hold_back(need - self.soft_limit.max(had).min(need));
+            self.programs.hold_back(need - self.soft_limit.max(had).min(need));
             (self.stalled, self.pressed_at) = (self.stalled + 1, Some(now));
-            let is_sudden = guest.system
-                == System::Container {
-                    has_huge_pages: true,
-                };
+            let is_sudden = guest.system == System::Container { has_huge_pages: true };
             // A program with huge pages is held only 3 % above the soft limit, as recorded.
             let gap = self.hard_limit - self.soft_limit;
             let is_held = gap * 100 > self.soft_limit * 3;

@@ -112,8 +112,7 @@ impl World<'_> {
         let own = |option| vm.configured.active(option)?.parse::<i64>().ok();
         let works_without_agent = own("balloon") <= own("memory");
         if self.set_as_admin(id, &settings).is_err() {
-            self.harms
-                .extend(works_without_agent.then_some((id, Harm::RevertRefused)));
+            self.harms.extend(works_without_agent.then_some((id, Harm::RevertRefused)));
             return;
         }
 

@@ -15,9 +15,7 @@ const LEAVES: u32 = 30;
 fn agent_outlives_guests() -> bool {
     let unit = include_str!("../../../../../debian/vm-autoscale.service");
     let lists = unit.lines().filter_map(|line| line.strip_prefix("Before="));
-    lists
-        .flat_map(str::split_whitespace)
-        .any(|name| name == "pve-guests.service")
+    lists.flat_map(str::split_whitespace).any(|name| name == "pve-guests.service")
 }
 
 impl World<'_> {
@@ -68,14 +66,9 @@ impl World<'_> {
                 vm.place = Place::Arriving { speed, resident: 0 };
             }
             What::MigrateOut { vm } if is_up && self.obstacle(vm).is_none() => {
-                self.vm_mut(vm).place = Place::Leaving {
-                    until: now + LEAVES,
-                };
+                self.vm_mut(vm).place = Place::Leaving { until: now + LEAVES };
             }
-            What::Trouble {
-                trouble: Trouble::Backup { .. },
-                ..
-            } if !is_up => {}
+            What::Trouble { trouble: Trouble::Backup { .. }, .. } if !is_up => {}
             What::Trouble { trouble, .. } => self.troubles.push((trouble, event.end())),
             What::Edit { vm, edit } => self.edit(vm, edit),
             What::Revert { vm, row } if is_up && self.obstacle(vm).is_none() => {
@@ -116,13 +109,8 @@ impl World<'_> {
         let vm = self.vm_mut(id);
         let (is_here, guest) = (vm.is_here(), vm.guest);
         let of_vm = vm.qemu.as_mut().map(|qemu| &mut qemu.programs);
-        let of_container = vm
-            .container
-            .as_mut()
-            .map(|container| &mut container.programs);
-        of_vm
-            .or(of_container)
-            .filter(|programs| is_here && programs.is_up(guest))
+        let of_container = vm.container.as_mut().map(|container| &mut container.programs);
+        of_vm.or(of_container).filter(|programs| is_here && programs.is_up(guest))
     }
 
     fn reboot_inside(&mut self, id: u32) {
@@ -145,8 +133,7 @@ impl World<'_> {
         let count = running.len() as u32;
         self.shuts_down_until = now + each * count;
         self.up_at = self.shuts_down_until + REBOOT;
-        self.troubles
-            .retain(|(trouble, _)| !matches!(trouble, Trouble::Backup { .. }));
+        self.troubles.retain(|(trouble, _)| !matches!(trouble, Trouble::Backup { .. }));
         if !agent_outlives_guests() {
             self.troubles.push((Trouble::AgentDown, self.up_at));
         }
@@ -175,11 +162,8 @@ impl World<'_> {
             configured.set_now(option, Some(&value));
         }
         self.write_config(id, &lines.text());
-        let (now, largest, has_balloon) = (
-            self.now,
-            self.vm(from).largest_edit,
-            self.vm(from).has_admins_balloon,
-        );
+        let (now, largest, has_balloon) =
+            (self.now, self.vm(from).largest_edit, self.vm(from).has_admins_balloon);
         let vm = self.vm_mut(id);
         (vm.configured, vm.starts_at) = (configured, Some(now + 1));
         vm.largest_edit = vm.largest_edit.max(largest);
@@ -190,9 +174,7 @@ impl World<'_> {
     /// enforce_vm_running_for_backup).
     pub(super) fn follow_backups(&mut self) {
         for index in 0..self.vms.len() {
-            let is_backed_up = self.has(Trouble::Backup {
-                vm: self.vms[index].guest.id,
-            });
+            let is_backed_up = self.has(Trouble::Backup { vm: self.vms[index].guest.id });
             let vm = &mut self.vms[index];
             if !is_backed_up {
                 vm.qemu.take_if(|qemu| qemu.is_prelaunch);

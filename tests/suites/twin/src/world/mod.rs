@@ -259,28 +259,17 @@ impl Vm<'_> {
         } else {
             qemu.target
         };
-        self.resident()
-            .max(QEMU + size + qemu.requested_growth() - qemu.offline(self.guest))
+        self.resident().max(QEMU + size + qemu.requested_growth() - qemu.offline(self.guest))
     }
 
     /// The configured size at the next start.
     pub(crate) fn next_size(&self) -> i64 {
-        let value = |option| {
-            self.configured
-                .at_next_start(option)
-                .unwrap()
-                .parse::<i64>()
-                .unwrap()
-        };
+        let value = |option| self.configured.at_next_start(option).unwrap().parse::<i64>().unwrap();
         value(self.size_option()).min(value("memory"))
     }
 
     fn size_option(&self) -> &'static str {
-        if self.guest.has_ceiling {
-            "balloon"
-        } else {
-            "memory"
-        }
+        if self.guest.has_ceiling { "balloon" } else { "memory" }
     }
 
     /// The earlier size that the running VM keeps, according to the manual, although the admin has set a larger one.
@@ -308,11 +297,7 @@ impl Vm<'_> {
 
     /// The configured cores at the next start.
     pub(crate) fn next_cores(&self) -> u32 {
-        self.configured
-            .at_next_start("cores")
-            .unwrap()
-            .parse()
-            .unwrap()
+        self.configured.at_next_start("cores").unwrap().parse().unwrap()
     }
 }
 
@@ -334,12 +319,7 @@ impl<'a> World<'a> {
             demanded_balloons: Vec::new(),
             before_rightsize: None,
             has_opted_out: !guest.opts_in()
-                && matches!(
-                    guest.begins,
-                    Begins::Elsewhere {
-                        reduced_to: Some(_)
-                    }
-                ),
+                && matches!(guest.begins, Begins::Elsewhere { reduced_to: Some(_) }),
             is_released: false,
             agents_sizes: Vec::new(),
             before_edit_to_agents_size: None,
@@ -376,9 +356,7 @@ impl<'a> World<'a> {
         };
         for guest in &day.guests {
             world.write_config(guest.id, &guest.config());
-            if let Begins::Elsewhere {
-                reduced_to: Some(size),
-            } = guest.begins
+            if let Begins::Elsewhere { reduced_to: Some(size) } = guest.begins
                 && with_agents
             {
                 world.vm_mut(guest.id).target_elsewhere = Some(size);
@@ -435,15 +413,8 @@ impl<'a> World<'a> {
 
     /// The second at which the present pause has begun.
     pub(crate) fn paused_since(&self) -> Option<u32> {
-        let is_pause = |event: &&Event| {
-            matches!(
-                event.what,
-                What::Trouble {
-                    trouble: Trouble::Pause,
-                    ..
-                }
-            )
-        };
+        let is_pause =
+            |event: &&Event| matches!(event.what, What::Trouble { trouble: Trouble::Pause, .. });
         let mut past = self.past().take_while(|_| self.has(Trouble::Pause));
         past.find(is_pause).map(|event| event.at)
     }
@@ -491,11 +462,7 @@ impl<'a> World<'a> {
     fn load(&self, second: u32) -> Load {
         let day = self.day;
         Load {
-            reads: if second >= day.caches_fill_at {
-                day.cache_speed
-            } else {
-                0
-            },
+            reads: if second >= day.caches_fill_at { day.cache_speed } else { 0 },
             has_jobs: second < self.jobs_until,
             balloon: day.balloon,
             is_overloaded: self.has(Trouble::Overload) || self.available() < 0,
@@ -527,10 +494,11 @@ impl<'a> World<'a> {
     /// The largest configured size that `vm` has had until now.
     pub(crate) fn largest_size(&self, vm: &Vm<'_>) -> i64 {
         let sizes = self.resized.iter().filter_map(|event| match event.what {
-            What::Edit {
-                vm: id,
-                edit: Edit::Memory(mib) | Edit::MinimumMemory(mib),
-            } if id == vm.guest.id => Some(mib),
+            What::Edit { vm: id, edit: Edit::Memory(mib) | Edit::MinimumMemory(mib) }
+                if id == vm.guest.id =>
+            {
+                Some(mib)
+            }
             _ => None,
         });
         sizes.fold(vm.largest_edit, i64::max)
@@ -562,10 +530,7 @@ impl<'a> World<'a> {
             // `qm set` would squeeze the running guest, and so make the day without the agent worse.
             true => return,
         };
-        self.resized.push(Event {
-            at,
-            what: What::Edit { vm: id, edit },
-        });
+        self.resized.push(Event { at, what: What::Edit { vm: id, edit } });
     }
 
     fn step_vm(&mut self, index: usize, load: Load) {
@@ -583,11 +548,7 @@ impl<'a> World<'a> {
                 }
             }
             (Place::Leaving { until }, ..) if now >= *until => {
-                if vm
-                    .qemu
-                    .as_ref()
-                    .is_some_and(|qemu| qemu.vcpus > vm.config.plugged_vcpus())
-                {
+                if vm.qemu.as_ref().is_some_and(|qemu| qemu.vcpus > vm.config.plugged_vcpus()) {
                     self.harms.push((id, Harm::StartRefused));
                 }
                 self.stop(id);
@@ -609,9 +570,9 @@ impl<'a> World<'a> {
         let (id, guest, need) = (vm.guest.id, vm.guest, vm.need());
         let is_migrating = matches!(vm.place, Place::Leaving { .. });
         let killed = match (&mut vm.qemu, &mut vm.container) {
-            (Some(qemu), _) => qemu
-                .step(guest, (now, until), load, is_migrating)
-                .map(|victim| (victim, qemu.used)),
+            (Some(qemu), _) => {
+                qemu.step(guest, (now, until), load, is_migrating).map(|victim| (victim, qemu.used))
+            }
             (_, Some(container)) => container.step(guest, now, load),
             (None, None) => None,
         };
@@ -622,12 +583,7 @@ impl<'a> World<'a> {
         }
         if let Some((victim, need)) = killed {
             let has = vm.usable().unwrap();
-            let harm = Harm::KilledInside {
-                victim,
-                need,
-                has,
-                was_taken: has < least,
-            };
+            let harm = Harm::KilledInside { victim, need, has, was_taken: has < least };
             self.harms.push((id, harm));
             let squeeze = vm.qemu.as_ref().and_then(|qemu| qemu.squeeze_of(victim));
             self.harms.extend(squeeze.map(|harm| (id, harm)));
@@ -648,9 +604,7 @@ impl<'a> World<'a> {
             vm.container = Some(Container::start(&vm.config, now));
         // QemuServer.pm: config_to_command, and the checks of QEMU itself.
         } else if vm.config.plugged_vcpus()
-            > vm.config
-                .vcpu_slots
-                .map_or(vm.config.all_cores(), |slots| slots.count())
+            > vm.config.vcpu_slots.map_or(vm.config.all_cores(), |slots| slots.count())
         {
             self.harms.push((id, Harm::StartRefused));
         } else {
@@ -674,9 +628,7 @@ impl<'a> World<'a> {
         self.stop(id);
         let (now, vm) = (self.now, self.vm_mut(id));
         let again = now + (RESTARTS_AFTER << vm.deaths.min(6));
-        vm.starts_at = vm
-            .starts_at
-            .or((again < END - RESTARTS_AFTER).then_some(again));
+        vm.starts_at = vm.starts_at.or((again < END - RESTARTS_AFTER).then_some(again));
         vm.deaths += 1;
     }
 }

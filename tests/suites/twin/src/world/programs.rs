@@ -32,10 +32,7 @@ pub(crate) struct Programs {
 impl Programs {
     /// The programs of a guest that has booted.
     pub(super) fn up(guest: &Guest) -> Self {
-        Self {
-            base: guest.base,
-            ..Self::default()
-        }
+        Self { base: guest.base, ..Self::default() }
     }
 
     pub(crate) fn is_up(&self, guest: &Guest) -> bool {
@@ -78,10 +75,9 @@ impl Programs {
         self.reads.take_if(|reads| now >= reads.end());
         self.rise.take_if(|rise| now >= rise.end());
         self.risen = match self.rise {
-            Some(Event {
-                at,
-                what: What::Rise { mib, speed, .. },
-            }) if now > at => mib.min(self.risen + part.of(speed)),
+            Some(Event { at, what: What::Rise { mib, speed, .. } }) if now > at => {
+                mib.min(self.risen + part.of(speed))
+            }
             _ => 0,
         };
     }
@@ -94,10 +90,7 @@ impl Programs {
     pub(super) fn kill(&mut self) -> Victim {
         self.risen = 0;
         match self.rise.take() {
-            Some(Event {
-                at,
-                what: What::Rise { speed, .. },
-            }) => Victim::Rise { at, speed },
+            Some(Event { at, what: What::Rise { speed, .. } }) => Victim::Rise { at, speed },
             _ => Victim::System,
         }
     }

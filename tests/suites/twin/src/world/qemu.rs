@@ -136,11 +136,7 @@ impl Qemu {
 
     /// The process for the backup of a stopped VM.
     pub(crate) fn prelaunch(guest: &Guest, config: &VmConfig, now: u32) -> Self {
-        Self {
-            is_prelaunch: true,
-            resident: PRELAUNCH,
-            ..Self::start(guest, config, now)
-        }
+        Self { is_prelaunch: true, resident: PRELAUNCH, ..Self::start(guest, config, now) }
     }
 
     /// Begins a boot. The guest has all memory until its balloon driver loads.
@@ -165,12 +161,8 @@ impl Qemu {
         (self.driver_at, self.programs, self.actual) = (0, Programs::up(guest), self.target);
         self.used = Guest::kernel(self.memory) + guest.base;
         self.cache = cache.min(self.actual - self.used - WATERMARK).max(0);
-        self.resident = QEMU
-            + if guest.is_windows() {
-                self.actual
-            } else {
-                self.used + self.cache
-            };
+        self.resident =
+            QEMU + if guest.is_windows() { self.actual } else { self.used + self.cache };
     }
 
     pub(crate) fn set_balloon(&mut self, target: i64) {
@@ -193,16 +185,12 @@ impl Qemu {
     }
 
     pub(crate) fn requested_growth(&self) -> i64 {
-        self.virtio_mem
-            .map_or(0, |device| device.reported().requested_growth().0 as i64)
+        self.virtio_mem.map_or(0, |device| device.reported().requested_growth().0 as i64)
     }
 
     /// The memory that QEMU gives the guest, with the balloon and virtio-mem.
     pub(crate) fn allocated(&self) -> i64 {
-        self.actual
-            + self
-                .virtio_mem
-                .map_or(0, |device| device.reported().growth().0 as i64)
+        self.actual + self.virtio_mem.map_or(0, |device| device.reported().growth().0 as i64)
     }
 
     /// The same once both have reached their targets.
@@ -217,20 +205,12 @@ impl Qemu {
 
     /// The plugged memory of virtio-mem that the guest uses.
     fn plugged_online(&self) -> i64 {
-        self.virtio_mem
-            .map_or(0, |device| device.plugged - device.offline)
+        self.virtio_mem.map_or(0, |device| device.plugged - device.offline)
     }
 
     pub(crate) fn set_vcpus(&mut self, guest: &Guest, vcpus: u32) {
         let ignores = guest.quirk == Some(Quirk::LeavesVcpusOffline);
-        (self.vcpus, self.online) = (
-            vcpus,
-            if ignores {
-                self.online.min(vcpus)
-            } else {
-                vcpus
-            },
-        );
+        (self.vcpus, self.online) = (vcpus, if ignores { self.online.min(vcpus) } else { vcpus });
     }
 
     /// The harm if `victim` ran before an edit lowered the balloon, and the guest now lacks memory that it used then.
@@ -251,11 +231,7 @@ impl Qemu {
 
     /// The memory in DIMMs that the guest has not brought online.
     pub(crate) fn offline(&self, guest: &Guest) -> i64 {
-        if self.has_dimms && !guest.onlines_dimms {
-            self.memory - WITHOUT_DIMMS
-        } else {
-            0
-        }
+        if self.has_dimms && !guest.onlines_dimms { self.memory - WITHOUT_DIMMS } else { 0 }
     }
 
     /// The memory that the guest can use.
@@ -284,11 +260,7 @@ impl Qemu {
             return None;
         }
         let present = self.measured?;
-        let sent = if guest.is_windows() {
-            self.collected.replace(present)?
-        } else {
-            present
-        };
+        let sent = if guest.is_windows() { self.collected.replace(present)? } else { present };
         Some(Statistics { at: now, ..sent })
     }
 
@@ -309,10 +281,7 @@ impl Qemu {
         load: Load,
         is_migrating: bool,
     ) -> Option<Victim> {
-        let part = Part {
-            from: self.ahead,
-            to: until,
-        };
+        let part = Part { from: self.ahead, to: until };
         self.ahead = until % Part::WHOLE.to;
         if self.is_prelaunch {
             return None;
@@ -345,10 +314,7 @@ impl Qemu {
         let most = (self.actual + part.of(load.balloon.returns)).min(self.memory);
         let has_driver = guest.quirk != Some(Quirk::NoBalloonDriver);
         if has_driver && !self.rests && self.actual != self.target {
-            self.actual = self
-                .target
-                .max(self.actual - part.of(self.takes(guest, load)))
-                .min(most);
+            self.actual = self.target.max(self.actual - part.of(self.takes(guest, load))).min(most);
         }
         let programs_had = self.programs.size();
         self.programs.step(guest, now, part);
@@ -396,11 +362,7 @@ impl Qemu {
             self.statistics = self.measured;
             self.collected = self.measured;
         }
-        let boot_memory = if self.has_dimms {
-            WITHOUT_DIMMS
-        } else {
-            self.memory
-        };
+        let boot_memory = if self.has_dimms { WITHOUT_DIMMS } else { self.memory };
         let total = if guest.is_windows() {
             self.memory
         } else if self.deflates_on_oom {

@@ -44,9 +44,7 @@ impl World<'_> {
         if number("memory").or(number("balloon")).is_some()
             && balloon > number("memory").or(Some(next.memory.0))
         {
-            return Err(
-                "balloon value too large (must be smaller than assigned memory)".to_owned(),
-            );
+            return Err("balloon value too large (must be smaller than assigned memory)".to_owned());
         }
 
         let mut lines = ConfigLines::new(&vm.text);
@@ -82,11 +80,7 @@ impl World<'_> {
                 }
                 _ => false,
             };
-            if is_live {
-                lines.set_now(option, value)
-            } else {
-                lines.set_pending(option, value)
-            }
+            if is_live { lines.set_now(option, value) } else { lines.set_pending(option, value) }
         }
         self.write_config(id, &lines.text());
         Ok(())

@@ -48,16 +48,9 @@ impl Vm<'_> {
         let rise_ends = programs.and_then(|programs| Some(programs.rise?.end()));
         let reads_end = programs.and_then(|programs| Some(programs.reads?.end()));
         let busy_until = programs.map(|programs| programs.busy_until);
-        [
-            self.starts_at,
-            self.stops_at,
-            leaves_at,
-            rise_ends,
-            reads_end,
-            busy_until,
-        ]
-        .into_iter()
-        .flatten()
+        [self.starts_at, self.stops_at, leaves_at, rise_ends, reads_end, busy_until]
+            .into_iter()
+            .flatten()
     }
 }
 
@@ -85,19 +78,14 @@ impl World<'_> {
             return;
         }
         let event = self.day.events.get(self.happened).map(|event| event.at);
-        let next = [
-            self.day.caches_fill_at,
-            self.shuts_down_until,
-            self.up_at,
-            self.jobs_until,
-            END,
-        ]
-        .into_iter()
-        .chain(event)
-        .chain(self.troubles.iter().map(|(_, until)| *until))
-        .chain(self.vms.iter().flat_map(Vm::schedule))
-        .filter(|at| *at > now)
-        .fold(until, u32::min);
+        let next =
+            [self.day.caches_fill_at, self.shuts_down_until, self.up_at, self.jobs_until, END]
+                .into_iter()
+                .chain(event)
+                .chain(self.troubles.iter().map(|(_, until)| *until))
+                .chain(self.vms.iter().flat_map(Vm::schedule))
+                .filter(|at| *at > now)
+                .fold(until, u32::min);
         self.now = now.max(next - RENEWS);
     }
 }

@@ -11,9 +11,8 @@ use super::{World, moment};
 pub(crate) const SLICE: u32 = 25;
 /// The milliseconds until a busy guest answers QEMU, in steps of a twentieth of all cases. A Debian 12 in emulation that was running out
 /// of memory took 35 ms in the median, 74 ms in nine of ten cases, and 165 ms at most.
-const ANSWERS_AFTER: [u32; 20] = [
-    35, 16, 52, 24, 74, 32, 20, 165, 28, 44, 12, 60, 30, 40, 22, 118, 26, 48, 34, 66,
-];
+const ANSWERS_AFTER: [u32; 20] =
+    [35, 16, 52, 24, 74, 32, 20, 165, 28, 44, 12, 60, 30, 40, 22, 118, 26, 48, 34, 66];
 
 /// The delay of the guest's answer to its request with this `number`.
 pub(crate) fn answer_delay(number: u32) -> u32 {

@@ -47,10 +47,7 @@ impl World<'_> {
         lines.set_now("parent", Some(&name));
         vm.configured.set_now("parent", Some(&name));
         vm.snapshots.insert(now, snapshot);
-        self.write_config(
-            id,
-            &format!("{}\n[{name}]\n{}", lines.text(), section.text()),
-        );
+        self.write_config(id, &format!("{}\n[{name}]\n{}", lines.text(), section.text()));
     }
 
     /// Stops the VM and gives it the options of the snapshot of the second `to`, with a new `vmgenid`. It keeps its present notes and its
@@ -61,9 +58,7 @@ impl World<'_> {
         };
         self.stop(id);
         let (now, vm) = (self.now, self.vm_mut(id));
-        let notes: String = first_section(&vm.text)
-            .filter(|line| is_note(line))
-            .collect();
+        let notes: String = first_section(&vm.text).filter(|line| is_note(line)).collect();
         let oldest = format!("\n[{}]\n", name(*vm.snapshots.keys().next().unwrap()));
         let sections = &vm.text[vm.text.find(&oldest).unwrap()..];
         let mut lines = ConfigLines::new(&format!("{notes}{}{sections}", snapshot.options));

@@ -76,19 +76,12 @@ impl Device {
     pub(crate) fn reported(self) -> VirtioMem {
         let [most, requested, plugged] =
             [self.most, self.requested, self.plugged].map(|size| Mib(size as u64));
-        VirtioMem {
-            most,
-            requested,
-            plugged,
-        }
+        VirtioMem { most, requested, plugged }
     }
 
     /// A reset unplugs everything, and keeps the request.
     pub(super) fn reset(&mut self) {
-        *self = Self {
-            requested: self.requested,
-            ..Self::new(Mib(self.most as u64), self.plugs)
-        };
+        *self = Self { requested: self.requested, ..Self::new(Mib(self.most as u64), self.plugs) };
     }
 
     /// Sets the request, which wakes the driver even if the value is the same.
@@ -137,11 +130,7 @@ impl Device {
                 _ if has_slab => peak / 6 * 2,
                 _ => REMAINDER,
             };
-            let speed = if obstacles.is_overloaded {
-                UNPLUGS_IN_OVERLOAD
-            } else {
-                UNPLUGS
-            };
+            let speed = if obstacles.is_overloaded { UNPLUGS_IN_OVERLOAD } else { UNPLUGS };
             let less = (self.plugged - self.requested.max(stays)).clamp(0, part.of(speed));
             self.plugged -= less;
             self.offline = (self.offline - less).max(0);

@@ -53,13 +53,7 @@ fn the_list_of_sizes_within_a_period_stays_bounded_however_many_changes_occur() 
 #[test]
 fn usage_within_the_tolerance_of_a_threshold_moves_nothing() {
     // The thresholds for 10 cores are 80 % and 20 %; with the tolerance, they are 88 % and 18 %.
-    for (usage, expected) in [
-        (8.1, 10.0),
-        (8.7, 10.0),
-        (8.9, 12.0),
-        (1.9, 10.0),
-        (1.7, 9.0),
-    ] {
+    for (usage, expected) in [(8.1, 10.0), (8.7, 10.0), (8.9, 12.0), (1.9, 10.0), (1.7, 9.0)] {
         let mut policy = Threshold::default();
         let wants = ask_with(&mut policy, &damping(10, 0, 0), 5, usage, 10.0);
         assert_eq!(wants, expected, "{usage} of 10 cores");
@@ -123,11 +117,7 @@ fn the_window_for_a_scale_up_also_applies_after_a_start_of_the_agent() {
 /// The answer for a guest that uses `used` of `has` MiB and has DIMMs of 2 GiB.
 fn for_memory(settings: &ResourceSettings, used: f64, has: f64) -> Want {
     let at = Moment::default();
-    let usage = [Sample {
-        at,
-        span: Duration::ZERO,
-        value: Size(used),
-    }];
+    let usage = [Sample { at, span: Duration::ZERO, value: Size(used) }];
     Threshold::default().want(&Observation {
         resource: Resource::Memory,
         min: Size(128.0),
@@ -139,26 +129,15 @@ fn for_memory(settings: &ResourceSettings, used: f64, has: f64) -> Want {
 
 #[test]
 fn a_large_guest_gets_below_high_in_one_scale_up_and_shrinks_by_a_whole_dimm() {
-    let settings = ResourceSettings {
-        headroom: Percent::whole(15),
-        ..damping(0, 0, 0)
-    };
+    let settings = ResourceSettings { headroom: Percent::whole(15), ..damping(0, 0, 0) };
     assert!(for_memory(&settings, 120_000.0, 131_072.0).amount >= Size(150_000.0));
-    assert_eq!(
-        for_memory(&settings, 2000.0, 66_560.0).amount,
-        Size(64_512.0)
-    );
+    assert_eq!(for_memory(&settings, 2000.0, 66_560.0).amount, Size(64_512.0));
 }
 
 #[test]
 fn the_outlook_of_a_small_guest_follows_the_reserve() {
-    let outlook = for_memory(&damping(0, 600, 0), 50.0, 1024.0)
-        .outlook
-        .unwrap();
-    assert_eq!(
-        (outlook.grows_after, outlook.shrinks_below),
-        (Duration::ZERO, None)
-    );
+    let outlook = for_memory(&damping(0, 600, 0), 50.0, 1024.0).outlook.unwrap();
+    assert_eq!((outlook.grows_after, outlook.shrinks_below), (Duration::ZERO, None));
 }
 
 #[test]

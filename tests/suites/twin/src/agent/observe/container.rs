@@ -51,9 +51,8 @@ impl Watch {
         let cores = config.cpulimit.unwrap_or(Cores::whole(config.cores));
         let is_throttled = now < container.programs.busy_until;
         view.cpu.usage = cpu_usage(vm, cores.as_f64(), now, since).map(|mut usage| {
-            usage.throttled = config
-                .cpulimit
-                .map(|_| Percent::whole(if is_throttled { 100 } else { 0 }));
+            usage.throttled =
+                config.cpulimit.map(|_| Percent::whole(if is_throttled { 100 } else { 0 }));
             usage
         });
         view.cpu.vcpus = Reading::known(config.cores, at, Source::Cgroup);

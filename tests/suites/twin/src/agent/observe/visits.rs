@@ -25,10 +25,7 @@ pub(super) struct Visit {
 
 impl Visit {
     pub(super) fn outdated(self) -> Self {
-        Self {
-            is_outdated: true,
-            ..self
-        }
+        Self { is_outdated: true, ..self }
     }
 }
 
@@ -86,9 +83,7 @@ impl Observer {
         for vm in self.visits.to_read(elapsed) {
             let qemu = world.vm(vm.get()).qemu.as_ref();
             let watch = self.watches.get_mut(&vm.get());
-            let time = qemu
-                .zip(watch)
-                .map(|(qemu, watch)| watch.vcpu_time(qemu, world));
+            let time = qemu.zip(watch).map(|(qemu, watch)| watch.vcpu_time(qemu, world));
             self.visits.record_cpu_time(vm, time, elapsed);
         }
         let began = world.moment();
@@ -98,10 +93,7 @@ impl Observer {
             let watch = self.watches.get_mut(&vm.get()).unwrap();
             watch.visits += 1;
             let delay = answer_delay(watch.visits + vm.get() + now);
-            let read = READS_AFTER
-                .into_iter()
-                .find(|after| *after >= delay.into())
-                .unwrap();
+            let read = READS_AFTER.into_iter().find(|after| *after >= delay.into()).unwrap();
             let vm = world.vm_mut(vm.get());
             watch.visit = Some(Visit {
                 began,
@@ -122,11 +114,7 @@ impl Watch {
         if world.now < qemu.programs.busy_until {
             *busy += since * qemu.online;
         }
-        if qemu
-            .programs
-            .disk_reads(qemu.cache)
-            .is_some_and(|read| read > 0)
-        {
+        if qemu.programs.disk_reads(qemu.cache).is_some_and(|read| read > 0) {
             *busy += since.mul_f64(READING);
         }
         *busy + Duration::from_secs_f64(qemu.touched as f64 / VCPU_TOUCHES)
