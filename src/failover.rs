@@ -81,11 +81,13 @@ impl Cluster {
         }
         let files = Mounted::new(layout.clone());
         let reports = AgentReport::read_all(&files)?.into_iter();
-        let reports = BTreeMap::from_iter(reports.filter_map(|(node, it)| Some((node, it?))));
+        let reports: BTreeMap<_, _> = reports.filter_map(|(node, it)| Some((node, it?))).collect();
         let is_paused = pause::for_cluster(&files)?.is_some();
-        let (list, status) = (VmList::read(layout)?, Broadcasts::read(layout)?);
-        let names = BTreeSet::from_iter(members.nodes.keys().cloned());
-        let (ha, votes) = (HaSetup::read(layout, &names)?, Votes::read(layout, &members)?);
+        let list = VmList::read(layout)?;
+        let status = Broadcasts::read(layout)?;
+        let names: BTreeSet<_> = members.nodes.keys().cloned().collect();
+        let ha = HaSetup::read(layout, &names)?;
+        let votes = Votes::read(layout, &members)?;
         let resources = Resources::read(layout, &names)?;
         let offer_of = |node: &NodeName| reports.get(node)?.offer.as_deref();
 
@@ -102,16 +104,18 @@ impl Cluster {
             }
         };
         let nodes = members.nodes.iter().map(|(name, it)| (name, it.online == 1));
-        let nodes = Vec::from_iter(nodes.map(node));
+        let nodes: Vec<_> = nodes.map(node).collect();
 
         let offers = reports.iter().filter_map(|(node, it)| Some((node, it.offer.as_ref()?)));
         let offers =
             offers.flat_map(|(node, it)| it.guests.iter().map(move |it| ((node, it.vmid), it)));
-        let offers = BTreeMap::from_iter(offers);
-        let online = BTreeSet::from_iter(nodes.iter().filter(|it| it.online).map(|it| &it.name));
-        let (mut guests, mut all_snippets) = (Vec::new(), BTreeSet::new());
+        let offers: BTreeMap<_, _> = offers.collect();
+        let online: BTreeSet<_> = nodes.iter().filter(|it| it.online).map(|it| &it.name).collect();
+        let mut guests = Vec::new();
+        let mut all_snippets = BTreeSet::new();
         for (id, entry) in list.valid_guests() {
-            let (rules, last) = (ha.rules(id), status.guests.get(&id));
+            let rules = ha.rules(id);
+            let last = status.guests.get(&id);
             // A guest without a status may run.
             let runs = online.contains(&entry.node) && last.is_none_or(|last| last.runs);
             // A guest whose stop has failed still takes memory.
@@ -160,7 +164,11 @@ impl Cluster {
                     shared.or_else(|| offer_of(node)?.hookscripts.get(volume).copied())
                 };
                 let nodes_with = |script| {
-                    BTreeSet::from_iter(names.iter().filter(|it| on(it) == Some(script)).cloned())
+                    names
+                        .iter()
+                        .filter(|it| on(it) == Some(script))
+                        .cloned()
+                        .collect::<BTreeSet<_>>()
                 };
                 if resource == LocalResource::Hookscript {
                     guest.makes_room_on = nodes_with(Hookscript::MakesRoom);
@@ -178,7 +186,7 @@ impl Cluster {
             scheduler: ha.scheduler,
             crs_options: ha.crs_options,
             rebalances_above: ha.rebalances_above,
-            counted: counted.reduce(|one, other| one.filter(|_| one == other)).flatten(),
+            counted: counted.reduce(|one, other| if one == other { one } else { None }).flatten(),
             not_understood: ha.not_understood.into_iter().chain(votes.not_understood).collect(),
             master: ha.master,
             is_disarmed: ha.is_disarmed,
@@ -216,7 +224,7 @@ fn node_size(
     let kept = kept.unwrap_or_else(|| {
         let here = list.valid_guests().filter(|(_, guest)| guest.node == *node);
         let by_guests = here.filter_map(|(id, _)| Some(status.guests.get(&id)?.occupied));
-        let own_use = (own.memory.saturating_sub(own.available)).saturating_sub(by_guests.sum());
+        let own_use = own.memory.saturating_sub(own.available).saturating_sub(by_guests.sum());
         own_use.max(LEAST_OWN_USE) + Settings::default().host.reserve(own.memory)
     });
     Some(NodeSize {
@@ -229,7 +237,8 @@ fn node_size(
 
 /// A guest outside of high availability.
 fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer>) -> GuestFacts {
-    let (next, configured_size) = (config.next(), offer.and_then(|offer| offer.configured_size));
+    let next = config.next();
+    let configured_size = offer.and_then(|offer| offer.configured_size);
     let size_of = |config: &VmConfig| {
         if config.is_pinned() { config.memory } else { config.configured_options().most_memory() }
     };
@@ -239,7 +248,7 @@ fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer
         GuestKind::Lxc => size,
     };
     let least = offer.and_then(|offer| offer.least);
-    let least = least.filter(|_| !next.is_pinned() && next.has_balloon());
+    let least = if !next.is_pinned() && next.has_balloon() { least } else { None };
     // QemuConfig.pm and LXC/Config.pm: get_derived_property.
     let (cores, least_cpus) = match config.kind() {
         GuestKind::Qemu => (config.plugged_vcpus().into(), next.all_cores()),

@@ -61,8 +61,10 @@ fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
 }
 
 fn line(one: &Recommendation) -> String {
-    let (change, why) = (&one.change, one.change.why());
-    let (vm, name) = (change.vm, &change.name);
+    let change = &one.change;
+    let why = one.change.why();
+    let vm = change.vm;
+    let name = &change.name;
     let kind = change.method.guest();
     let range = sufficient_sizes(kind, one.lower, one.upper, one.first_step);
     let range = range.map_or(String::new(), |range| format!("  enough: {range}\n"));

@@ -2,7 +2,7 @@
 //!
 //! The text lists the problems. `--all` or a VMID adds the passed checks and the hints. JSON always has everything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::output::OutputFormat;
 use super::status::read_state;
@@ -50,7 +50,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
 
     // Every command reports an error for a requested VM that cannot be examined.
-    if let (Some(_), [vm]) = (args.vm, report.vms.as_slice())
+    if let Some(_) = args.vm
+        && let [vm] = report.vms.as_slice()
         && vm.found.is_none()
     {
         let faults: Vec<&str> = vm.faults.iter().map(|fault| fault.text.as_str()).collect();
@@ -116,7 +117,8 @@ fn is_about_guests(note: &Finding) -> bool {
 
 /// The texts of `findings`. Those that differ only in their guest share one line.
 fn shared<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<String> {
-    let (mut lines, mut of_guests) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut of_guests = Vec::new();
     for finding in findings {
         match &finding.about {
             Subject::Guests(vms) if vms.len() == 1 => {
@@ -136,7 +138,8 @@ fn shared<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<String> {
 /// One line for all VMs that wait for a power cycle.
 fn power_cycles(vms: &[VmFindings]) -> String {
     let waiting = vms.iter().filter(|vm| vm.kind == GuestKind::Qemu && vm.power_cycle.is_some());
-    let waiting = Vec::from_iter(BTreeSet::from_iter(waiting.map(|vm| vm.vmid)));
+    let mut waiting: Vec<_> = waiting.map(|vm| vm.vmid).collect();
+    waiting.sort();
     power_cycle_step(&waiting).map_or_else(String::new, |step| format!("WARN {step}\n"))
 }
 
@@ -161,7 +164,9 @@ fn in_detail(vm: &VmFindings) -> String {
         .iter()
         .filter(|range| !range.needs_attention || range.hindrance == Some(Hindrance::OfflineVcpus));
     text.extend(ranges.map(|range| format!("  {}\n", range.text)));
-    if let (Some(found), Some(scaling)) = (&vm.found, &vm.scaling) {
+    if let Some(found) = &vm.found
+        && let Some(scaling) = &vm.scaling
+    {
         text += "  What Proxmox VE can change while the guest runs:\n";
         for (method, can) in found.can.methods() {
             text += &format!("    {:<12}  {}\n", method.label(), capability(method, can, scaling));
@@ -180,8 +185,8 @@ fn capability(method: Method, can: &Capability, scaling: &Scaling) -> String {
         return format!("possible, but {}.method does not choose it", method.resource().key());
     }
     let mut can = can.clone();
-    if let (Capability::Now { most: Amount::Memory(most), .. }, Some(all)) =
-        (&mut can, scaling.node_memory)
+    if let Capability::Now { most: Amount::Memory(most), .. } = &mut can
+        && let Some(all) = scaling.node_memory
     {
         *most = all.min(*most);
     }
@@ -191,8 +196,8 @@ fn capability(method: Method, can: &Capability, scaling: &Scaling) -> String {
 /// The findings without the power cycles of VMs. Guests with equal findings share them.
 fn guests_with_findings(vms: &[VmFindings]) -> String {
     let texts = vms.iter().map(|vm| {
-        let restart = vm.power_cycle.iter().filter(|_| vm.kind == GuestKind::Lxc);
-        (vm.vmid, findings(vm, restart.chain(&vm.attention)))
+        let restart = if vm.kind == GuestKind::Lxc { &vm.power_cycle } else { &None };
+        (vm.vmid, findings(vm, restart.iter().chain(&vm.attention)))
     });
     let mut text = String::new();
     for (ids, findings) in shared_texts(texts.filter(|(_, text)| !text.is_empty())) {

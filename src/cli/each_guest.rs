@@ -16,7 +16,7 @@ pub(super) fn for_each_guest<G: Sync, R: Send>(
     report: impl Fn(&G, &R) + Sync,
 ) -> Vec<R> {
     let threads = if is_alone { 1 } else { GUESTS_AT_ONCE };
-    let numbered = Vec::from_iter(guests.iter().enumerate());
+    let numbered: Vec<_> = guests.iter().enumerate().collect();
     let results = Mutex::new((Vec::new(), BTreeMap::new()));
     map_in_threads(&numbered, threads, |&(number, guest)| {
         let result = work(guest);

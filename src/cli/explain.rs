@@ -39,7 +39,9 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let (state, now, id) = (read_state(layout)?, clock::now(), args.vm);
+    let state = read_state(layout)?;
+    let now = clock::now();
+    let id = args.vm;
     // The state of an agent that has stopped deciding can lack a managed VM, so that case gets a warning.
     let Some(vm) = state.vm(id) else {
         let kind = etc_pve::kind(layout, id);
@@ -89,7 +91,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 /// The sizes of `vm` without the changes of the agent; `None` if they cannot be read.
 fn configured_options(layout: &Layout, vm: &VmState) -> Option<size::Configured> {
-    let (files, node, id) = (Mounted::new(layout.clone()), vm.node.clone(), vm.vmid);
+    let files = Mounted::new(layout.clone());
+    let node = vm.node.clone();
+    let id = vm.vmid;
     let read = move || {
         let guest = OwnedConfig::read(&files, &node, id).ok()?;
         Some(size::Configured {
@@ -126,7 +130,7 @@ fn add_earlier_nodes(
     let elsewhere = history::from_other_nodes(vm, always, EVENTS_ELSEWHERE, layout);
     let mut found = elsewhere.events;
     found.retain(|event| matches!(event.kind, EventKind::Changed(_)));
-    let mut shared = Vec::from_iter(facts.changes.into_values());
+    let mut shared: Vec<_> = facts.changes.into_values().collect();
     shared.retain(|it| it.node != state.node && found.iter().all(|event| event.node != it.node));
     changes.extend(found);
     changes.sort_by_key(|event| event.at);
@@ -206,7 +210,7 @@ fn text_with(
         let sentence = format!("{} {} → {}", it.method.resource(), it.from, it.to);
         (it.at, &it.node, sentence)
     });
-    let mut all = Vec::from_iter(recorded.chain(shared));
+    let mut all: Vec<_> = recorded.chain(shared).collect();
     all.sort_by_key(|(at, ..)| *at);
     for (at, node, sentence) in all {
         let ago = span(now.since(at)) + " ago";
@@ -248,7 +252,8 @@ fn override_lines(vm: &VmState, now: Moment) -> Vec<String> {
         lines.push(format!("Limits by `manage`: {}", vm.limits.admin));
     }
     let limits = |by: &Actor, limits: String| format!("Limits by {by}: {limits}");
-    let (cpu, memory) = (&vm.limits.cpu, &vm.limits.memory);
+    let cpu = &vm.limits.cpu;
+    let memory = &vm.limits.memory;
     lines.extend(cpu.as_ref().map(|cpu| limits(&cpu.by, cpu.to_string())));
     lines.extend(memory.as_ref().map(|memory| limits(&memory.by, memory.to_string())));
     lines
@@ -289,7 +294,7 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
     for bound in state.bounds.iter().filter(|bound| bound.overrules) {
         lines.push(format!("  rule       {bound}"));
     }
-    let outlook = state.outlook.as_ref().filter(|_| state.recommended.is_some());
+    let outlook = if state.recommended.is_some() { state.outlook.as_ref() } else { None };
     let range = |outlook: &Outlook| {
         sufficient_sizes(vm.kind, outlook.lower, outlook.upper, state.is_first_step())
     };

@@ -43,8 +43,9 @@ const RARE_OPTIONS: [&str; 15] = [
 /// Gives `program` the help in groups, and moves the rare commands and options to the long help.
 pub(super) fn arranged(program: Command) -> Command {
     let styles = program.get_styles();
-    let (header, literal) = (*styles.get_header(), *styles.get_literal());
-    let names = (GROUPS.iter().chain(&RARE_GROUPS)).flat_map(|(_, names)| names.iter());
+    let header = *styles.get_header();
+    let literal = *styles.get_literal();
+    let names = GROUPS.iter().chain(&RARE_GROUPS).flat_map(|(_, names)| names.iter());
     let width = names.map(|name| name.len()).max().unwrap_or(0);
     let group = |(heading, names): (&str, &[&str])| {
         let mut text = format!("{header}{heading}:{header:#}");
@@ -81,7 +82,7 @@ pub(super) fn arranged(program: Command) -> Command {
 }
 
 fn in_long_help_if_rare(option: Arg) -> Arg {
-    let is_listed = (option.get_long()).is_some_and(|long| RARE_OPTIONS.contains(&long));
+    let is_listed = option.get_long().is_some_and(|long| RARE_OPTIONS.contains(&long));
     let is_rare = is_listed || option.is_hide_short_help_set();
     option.hide_short_help(is_rare)
 }

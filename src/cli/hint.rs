@@ -60,7 +60,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         (true, ..) => (Method::DELETE, json!({})),
         (false, None, None) => (Method::GET, json!({})),
         _ => {
-            let (seconds, reason) = (args.lasts.as_secs(), &args.reason);
+            let seconds = args.lasts.as_secs();
+            let reason = &args.reason;
             let fields =
                 json!({ "for": seconds, "reason": reason, "cpu": args.cpu, "memory": args.memory });
             (Method::POST, fields)

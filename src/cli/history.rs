@@ -46,7 +46,7 @@ pub(super) struct Args {
 
 /// `--since` also takes a time, unless the text is a span.
 fn read_since(text: &str) -> Result<When, String> {
-    (span_from(text).map(When::Ago)).or_else(|why| When::read(text).map_err(|_| why))
+    span_from(text).map(When::Ago).or_else(|why| When::read(text).map_err(|_| why))
 }
 
 /// Without a start, the samples of this time span are shown.
@@ -64,9 +64,12 @@ pub(super) struct Elsewhere {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     // Times are read in the zone in which they are printed.
-    let (now, zone) = (clock::now(), Zone::from(jiff::tz::TimeZone::system()));
+    let now = clock::now();
+    let zone = Zone::from(jiff::tz::TimeZone::system());
     let range = TimeRange::new(args.from.or(args.since), args.to, now, &zone)?;
-    if let (true, Some(vm)) = (args.samples, args.vm) {
+    if args.samples
+        && let Some(vm) = args.vm
+    {
         let to = range.to.map_or(now, |to| to.min(now));
         let from = range.from.unwrap_or(to - DAY);
         return samples::show_samples(vm, from..to, args.step, layout, format);
@@ -76,7 +79,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         None => from_files(args, range, layout)?,
     };
     // A node that asks for events asks all nodes itself.
-    let asks = args.vm.filter(|_| !other_nodes::is_relayed());
+    let asks = if !other_nodes::is_relayed() { args.vm } else { None };
     let more = args.last.saturating_add(1);
     let elsewhere = asks.map(|vm| from_other_nodes(vm, range, more, layout));
     let elsewhere = elsewhere.unwrap_or_default();
@@ -85,10 +88,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         events.extend(elsewhere.events);
         events.sort_by_key(|event| event.at);
     }
-    if let Some(why) = args
-        .vm
-        .filter(|_| events.is_empty() && !other_nodes::is_relayed())
-        .and_then(|vm| etc_pve::no_such_vm(layout, vm))
+    if events.is_empty()
+        && !other_nodes::is_relayed()
+        && let Some(why) = args.vm.and_then(|vm| etc_pve::no_such_vm(layout, vm))
     {
         return Err(why.into());
     }
@@ -128,8 +130,8 @@ pub(super) fn from_other_nodes(
     for (name, end) in [("from", range.from), ("to", range.to)] {
         words.extend(end.map(|end| format!("--{name}={}", end.rfc3339())));
     }
-    let words = Vec::from_iter(words.iter().map(String::as_str));
-    let nodes = Vec::from_iter(members.nodes);
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let nodes: Vec<_> = members.nodes.into_iter().collect();
     let asked = ssh::ask_nodes_within::<Vec<Value>>(
         layout,
         nodes,
@@ -146,7 +148,7 @@ pub(super) fn from_other_nodes(
     for (node, answer) in block_on(asked).unwrap_or_default() {
         let why = match answer {
             Ok(events) => {
-                let known = Vec::from_iter(events.iter().flat_map(Event::deserialize));
+                let known: Vec<_> = events.iter().flat_map(Event::deserialize).collect();
                 let unknown = events.len() - known.len();
                 found.events.extend(known);
                 if unknown == 0 {

@@ -97,8 +97,8 @@ fn containers(layout: &Layout, node: &NodeName) -> Option<Vec<VmId>> {
 /// Writes the secrets, and then the configuration that names their files. Without `--output`, prints the
 /// configuration.
 fn write_files(args: &Args, import: &Import) -> anyhow::Result<()> {
-    let secrets = import.secrets.iter().filter(|_| args.writes_secrets());
-    let secrets = secrets.map(|file| (file.path.as_path(), file.secret.expose(), 0o600));
+    let secrets = if args.writes_secrets() { import.secrets.as_slice() } else { &[] };
+    let secrets = secrets.iter().map(|file| (file.path.as_path(), file.secret.expose(), 0o600));
     let output = args.output.iter().map(|file| (file.as_path(), import.text.as_str(), 0o640));
     let files: Vec<_> = secrets.chain(output).collect();
     // Check all paths first, so that nothing is written if one of the files exists.

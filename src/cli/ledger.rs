@@ -94,11 +94,12 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return back_up(&file, to);
     }
     let settings = read_active_settings(layout)?;
-    let (now, vm) = (clock::now(), args.selection.single());
+    let now = clock::now();
+    let vm = args.selection.single();
     let day = |at| settings.zone.date(at);
     let period = args.period(day(now).ok_or("the clock of this node has no valid date")?)?;
     let mut ledger = Reader::open(&file)?.ledger(node_name(layout)?, &settings, period, vm, now)?;
-    let elsewhere = vm.filter(|_| !args.cluster && !args.any_vmid);
+    let elsewhere = if !args.cluster && !args.any_vmid { vm } else { None };
     let elsewhere = elsewhere.and_then(|vm| Some((vm, other_nodes::other_node_of(layout, vm)?.1)));
     // Without --cluster, the lines of this node stay the whole result, so that a sum over all nodes counts each once.
     if args.cluster || elsewhere.is_some() && ledger.lines.is_empty() {
@@ -154,8 +155,9 @@ fn add_other_nodes(ledger: &mut Ledger, vm: Option<VmId>, layout: &Layout) -> Re
     let root = layout.clone();
     let mut nodes = etc_pve::with_deadline(move || Members::read(&root))??.nodes;
     nodes.remove(&ledger.node);
-    let (from, to, vm) =
-        (ledger.from.to_string(), ledger.to.to_string(), vm.map(|vm| vm.to_string()));
+    let from = ledger.from.to_string();
+    let to = ledger.to.to_string();
+    let vm = vm.map(|vm| vm.to_string());
     let mut words = vec!["ledger", "--any-vmid", "--from", &from, "--to", &to];
     words.extend(vm.as_deref());
     for (node, answer) in block_on(ssh::ask_nodes::<Ledger>(
@@ -178,7 +180,8 @@ fn keep_selected(
 ) -> Result<Vec<String>, Failure> {
     let selects = |pattern: &VmPattern, line: &Line| {
         let mut guest = Candidate::new(line.vmid, &line.tags);
-        (guest.name, guest.member.pool) = (&line.name, line.pool.clone());
+        guest.name = &line.name;
+        guest.member.pool = line.pool.clone();
         pattern.matches(&guest)
     };
     ledger.retain(|line| args.selection.patterns().any(|pattern| selects(pattern, line)));
@@ -186,9 +189,11 @@ fn keep_selected(
     selected.unmatched.retain(|pattern| !ledger.lines.iter().any(|line| selects(pattern, line)));
     selected.unreadable.clear();
     let elsewhere = std::mem::take(&mut selected.elsewhere);
-    let elsewhere = elsewhere.iter().filter(|_| !args.cluster);
+    if args.cluster {
+        return Ok(selected.not_here().into_iter().collect());
+    }
     let elsewhere =
-        elsewhere.map(|guest| format!("{guest} is on node {}: add --cluster", guest.node));
+        elsewhere.iter().map(|guest| format!("{guest} is on node {}: add --cluster", guest.node));
     Ok(elsewhere.chain(selected.not_here()).collect())
 }
 
@@ -208,7 +213,7 @@ fn read_month(text: &str) -> Result<Month, &'static str> {
 }
 
 fn read_day(text: &str) -> Result<Date, &'static str> {
-    let day = text.parse().ok().filter(|_| text.len() == 10);
+    let day = if text.len() == 10 { text.parse().ok() } else { None };
     day.ok_or("expected a day such as 2026-12-01")
 }
 

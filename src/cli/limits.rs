@@ -74,7 +74,8 @@ pub(super) fn reversed<T: Scalar + Copy + Ord>(
     max: Option<Bound<T>>,
 ) -> Option<String> {
     let (min, max) = min.zip(max).filter(|(min, max)| min.is_above(*max))?;
-    let (min, max) = (min.show(), max.show());
+    let min = min.show();
+    let max = max.show();
     Some(format!("--min-{resource} {min} is above --max-{resource} {max}; nothing was changed"))
 }
 
@@ -115,7 +116,8 @@ pub(super) fn limits<T: Scalar>(text: &str) -> Result<RequestedLimits<T>, String
     };
     let (min, max) =
         text.split_once("..").ok_or_else(|| "expected MIN..MAX, MIN.. or ..MAX".to_owned())?;
-    let (min, max) = (end(min)?, end(max)?);
+    let min = end(min)?;
+    let max = end(max)?;
     Ok(RequestedLimits { min, max })
 }
 
@@ -125,7 +127,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let cpu = from_ends(args.min_cpu, args.max_cpu, || Ok(stored()?.limits.cpu.map(ends)))?;
     let memory =
         from_ends(args.min_memory, args.max_memory, || Ok(stored()?.limits.memory.map(ends)))?;
-    let (cpu, memory) = (cpu.or(args.cpu), memory.or(args.memory));
+    let cpu = cpu.or(args.cpu);
+    let memory = memory.or(args.memory);
     let (method, fields) = match (args.remove, cpu, memory) {
         (true, ..) => (Method::DELETE, json!({})),
         (false, None, None) => (Method::GET, json!({})),
@@ -141,7 +144,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 }
 
 fn text(kind: GuestKind, limited: &LimitsSet) -> String {
-    let (vm, limits, allow) = (limited.vmid, &limited.limits, &limited.allow);
+    let vm = limited.vmid;
+    let limits = &limited.limits;
+    let allow = &limited.allow;
     let mut lines = Vec::new();
     if !limits.admin.is_empty() {
         lines.push(format!("Set with manage: {}", limits.admin));

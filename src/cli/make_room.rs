@@ -40,7 +40,7 @@ enum Start {
 fn start(text: &str) -> Result<Start, String> {
     let size = || Mib::read(text).ok().filter(|size| *size > Mib::ZERO);
     let start = text.parse().ok().map(Start::Guest);
-    (start.or_else(|| size().map(Start::Memory))).ok_or_else(|| {
+    start.or_else(|| size().map(Start::Memory)).ok_or_else(|| {
         "expected a VMID such as 120, or a size with its unit such as 16GiB".to_owned()
     })
 }
@@ -83,13 +83,15 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 /// Waits until the node lacks nothing, or no more can be reclaimed. Returns the state then, and the memory that the node lacks.
 fn wait_for_memory(layout: &Layout) -> Result<(State, Mib), Failure> {
     let began = Instant::now();
-    let (mut least, mut progressed) = (Mib(u64::MAX), began);
+    let mut least = Mib(u64::MAX);
+    let mut progressed = began;
     loop {
         let state = read_state(layout)?;
         let unknown = "the agent cannot read the node's memory: see `vm-autoscale doctor`";
         let capacity = state.host.capacity.ok_or(unknown)?;
         if capacity.lacks < least {
-            (least, progressed) = (capacity.lacks, Instant::now());
+            least = capacity.lacks;
+            progressed = Instant::now();
         }
         let is_stalled =
             capacity.lacks_after_reclaiming > Mib::ZERO && progressed.elapsed() >= STALLED_AFTER;
@@ -102,7 +104,8 @@ fn wait_for_memory(layout: &Layout) -> Result<(State, Mib), Failure> {
 }
 
 fn text(MakeRoomResult { held, lacks }: &MakeRoomResult, state: &State) -> String {
-    let (memory, left) = (held.memory, span(held.until.since(clock::now())));
+    let memory = held.memory;
+    let left = span(held.until.since(clock::now()));
     let purpose = held.vmid.map_or("the next start".to_owned(), |vm| format!("guest {vm}"));
     let (place, node) = if other_nodes::is_relayed() {
         (format!(" on {}", state.node), format!("Node {}", state.node))
@@ -113,7 +116,7 @@ fn text(MakeRoomResult { held, lacks }: &MakeRoomResult, state: &State) -> Strin
         return format!("{memory} are free{place} for {purpose}, and held for {left}.\n");
     }
     let is_under_way =
-        (state.host.capacity).is_some_and(|node| node.lacks_after_reclaiming == Mib::ZERO);
+        state.host.capacity.is_some_and(|node| node.lacks_after_reclaiming == Mib::ZERO);
     let why = match state.pause {
         Some(_) => "the agent is paused; `vm-autoscale resume` lets it reclaim memory",
         None if is_under_way => {

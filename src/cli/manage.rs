@@ -105,7 +105,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let is_alone = may_ask(args);
     // Each `qm set` takes about a second, so the lines show the progress.
     let print = |guest: &SelectedGuest, result: &Result<_, Failure>| {
-        if let (Ok(managed), OutputFormat::Text) = (result, format) {
+        if let Ok(managed) = result
+            && let OutputFormat::Text = format
+        {
             print_wrapped(&managed::among_many(&guest.to_string(), managed));
         }
     };
@@ -164,7 +166,9 @@ fn check_units(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<()
     if AmbiguousLimit::of_memory(bare, Mib(u64::MAX)).is_none() {
         return Ok(());
     }
-    let (files, node, id) = (Mounted::new(layout.clone()), guest.node.clone(), guest.id);
+    let files = Mounted::new(layout.clone());
+    let node = guest.node.clone();
+    let id = guest.id;
     let configured =
         etc_pve::with_deadline(move || OwnedConfig::read(&files, &node, id))??.configured;
     match AmbiguousLimit::of_memory(bare, configured.most_memory()) {
@@ -212,7 +216,9 @@ fn confirm_maximums(
 
 /// The limits of an earlier `manage`. They are read from /etc/pve, because the agent's state can be one decision behind.
 fn stored_limits(layout: &Layout, guest: &SelectedGuest) -> Result<AdminLimits, Failure> {
-    let (files, node, id) = (Mounted::new(layout.clone()), guest.node.clone(), guest.id);
+    let files = Mounted::new(layout.clone());
+    let node = guest.node.clone();
+    let id = guest.id;
     let read = move || -> Result<AdminLimits, Failure> {
         Ok(OwnedConfig::read(&files, &node, id)?.limits(&files)?.admin)
     };
@@ -222,7 +228,8 @@ fn stored_limits(layout: &Layout, guest: &SelectedGuest) -> Result<AdminLimits, 
 /// The end of a sentence about the unmanaged guest `vm`: its exclusion, or how to opt it in.
 pub(super) fn why_unmanaged(layout: &Layout, vm: VmId) -> String {
     let opt_in = format!("is not managed on this node. {}", how_to_begin(vm));
-    let (root, advice) = (layout.clone(), opt_in.clone());
+    let root = layout.clone();
+    let advice = opt_in.clone();
     let read = move || {
         let settings = read_active_settings(&root).ok()?;
         let list = VmList::read(&root).ok()?;

@@ -142,7 +142,9 @@ impl<'a> Order<'a> {
         words.extend(options(self.name, self.args));
         words.extend(guests.iter().map(VmId::to_string));
         // A lone VMID has another output than a selection, and `prepare` does more for it. Named twice, it is a selection.
-        if let (Guests::Selected(_), [only]) = (&self.guests, guests) {
+        if let Guests::Selected(_) = &self.guests
+            && let [only] = guests
+        {
             words.push(only.to_string());
         }
         Request { words, columns: table::width_of_terminal() }
@@ -234,7 +236,8 @@ fn is_coming_here(layout: &Layout, members: &Members, node: &NodeName, vm: VmId)
     if std::env::var_os("PVE_MIGRATED_FROM").is_some() || !is_online {
         return true;
     }
-    let (layout, node) = (layout.clone(), node.clone());
+    let layout = layout.clone();
+    let node = node.clone();
     let read = move || {
         let config = pmxcfs::read_vm_config(&layout, &node, vm).ok().flatten();
         let lock = VmConfig::parse(&config.unwrap_or_default()).lock;
@@ -276,7 +279,7 @@ fn for_cluster(order: &Order, layout: &Layout, format: OutputFormat) -> CommandR
         _ => Shape::Merged,
     };
     let guests_of = |node: &NodeName| list.valid_guests().filter(|it| it.1.node == *node).count();
-    let mut nodes = BTreeSet::from_iter(members.nodes.keys().cloned());
+    let mut nodes: BTreeSet<_> = members.nodes.keys().cloned().collect();
     // A node without guests has nothing to do, so it may be off.
     nodes.retain(|node| shape == Shape::ByNode || guests_of(node) > 0);
     nodes.insert(members.nodename.clone());
@@ -306,7 +309,7 @@ fn run_all(
             let asked = run(layout.clone(), members.clone(), node.clone(), request, within);
             (node, tokio::spawn(asked))
         };
-        for (node, running) in Vec::from_iter(parts.into_iter().map(start)) {
+        for (node, running) in parts.into_iter().map(start).collect::<Vec<_>>() {
             let answer = running.await;
             match answer.unwrap_or_else(|e| Err(NoAnswer::lost(e.to_string()))) {
                 Ok(answer) => answers.add(node, &answer),

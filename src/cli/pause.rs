@@ -36,7 +36,8 @@ pub(super) struct ResumeArgs {
 }
 
 pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let (scope, reason) = (scope(args.cluster), args.reason.clone());
+    let scope = scope(args.cluster);
+    let reason = args.reason.clone();
     let paused: Paused = if args.offline {
         let _log = logging::to_journal(layout);
         block_on(offline::pause(layout, scope, reason))??
@@ -61,7 +62,8 @@ pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> Comma
 fn below_their_size(layout: &Layout) -> String {
     let guests = read_state(layout).map(|state| state.vms).unwrap_or_default();
     let line = |vm: &VmState| {
-        let (has, size) = (vm.memory.allocation.get()?, vm.configured_memory?);
+        let has = vm.memory.allocation.get()?;
+        let size = vm.configured_memory?;
         Some(format!("  {} {} ({}) has {has} of its {size}\n", vm.kind, vm.vmid, vm.name))
     };
     let lines: String = guests.iter().filter_map(line).collect();

@@ -67,7 +67,7 @@ pub(super) struct Args {
 impl Args {
     /// The VMID, if the command is about just one guest. The JSON output is then an object, not a list.
     pub(super) fn single(&self) -> Option<VmId> {
-        self.selection.single().filter(|_| !self.cluster)
+        if !self.cluster { self.selection.single() } else { None }
     }
 }
 
@@ -114,7 +114,7 @@ impl GuestResult {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     if args.list_reduced {
         let node = vm_autoscale_pve::node_name(layout)?;
-        let reduced = Vec::from_iter(block_on(offline::reduced_vms(layout, &node))??.into_keys());
+        let reduced: Vec<_> = block_on(offline::reduced_vms(layout, &node))??.into_keys().collect();
         return Ok(show(format, &reduced, || reduced.iter().map(|vm| format!("{vm}\n")).collect()));
     }
     let _log = args.offline.then(|| logging::to_journal(layout));
@@ -199,12 +199,12 @@ impl Summary {
         text += ".\n";
         let warned = self.released().filter(|it| !it.attention.is_empty());
         for (state, guests) in [
-            ("Released with a warning", &Vec::from_iter(warned.map(|it| it.vmid))),
+            ("Released with a warning", &warned.map(|it| it.vmid).collect::<Vec<_>>()),
             ("Not released yet", &self.unfinished),
             ("Failed", &self.failed),
         ] {
             if !guests.is_empty() {
-                let guests = Vec::from_iter(guests.iter().map(VmId::to_string));
+                let guests: Vec<_> = guests.iter().map(VmId::to_string).collect();
                 text += &format!("{state}: {}\n", guests.join(", "));
             }
         }
@@ -212,7 +212,7 @@ impl Summary {
             text += "The guests of select.vms stay released until `vm-autoscale manage`.\n";
         }
         let prepared = self.released().filter(|guest| !guest.prepared.is_empty());
-        let prepared = Vec::from_iter(prepared.map(|guest| guest.vmid));
+        let prepared: Vec<_> = prepared.map(|guest| guest.vmid).collect();
         if !prepared.is_empty() {
             text += &format!(
                 "The options that `prepare` has set stay. To revert them too:\n  vm-autoscale prepare {} --undo\n",
@@ -248,7 +248,7 @@ fn release_many(
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = block_on(offline::managed_or_changed(layout))??;
-    let to_release = BTreeSet::from_iter(guests.iter().map(|guest| guest.vm));
+    let to_release: BTreeSet<_> = guests.iter().map(|guest| guest.vm).collect();
     if args.undo_prepare {
         let prepared = preparation::prepared_vms(layout, &node)?.into_iter();
         guests.extend(prepared.filter(|vm| !to_release.contains(vm)).map(|vm| ToRelease {
@@ -261,8 +261,8 @@ fn release_many(
     let mut summary = Summary::default();
     if !args.selection.all {
         let mut selected = args.selection.resolve(layout)?;
-        let ids =
-            Vec::from_iter(selected.here.iter().chain(&selected.elsewhere).map(|guest| guest.id));
+        let ids: Vec<_> =
+            selected.here.iter().chain(&selected.elsewhere).map(|guest| guest.id).collect();
         guests.retain(|guest| ids.contains(&guest.vm));
         summary.unmanaged = ids.len() - guests.len();
         let is_left_out =
@@ -298,7 +298,9 @@ fn release_many(
     };
     // A person sees the progress. A program gets one list at the end.
     let print = |_: &ToRelease, (_, _, result): &(VmId, GuestKind, Result<Progress, Failure>)| {
-        if let (Ok(Progress::Ended(result)), OutputFormat::Text) = (result, format) {
+        if let Ok(Progress::Ended(result)) = result
+            && let OutputFormat::Text = format
+        {
             print_wrapped(&result.text(false));
         }
     };
@@ -309,9 +311,9 @@ fn release_many(
     let turn = |guest: &ToRelease| (guest.node == node, !guest.is_copy);
     guests.sort_by_key(turn);
     let turns = guests.chunk_by(|a, b| turn(a) == turn(b));
-    let results = Vec::from_iter(
-        turns.flat_map(|guests| for_each_guest(guests, offline.is_some(), release_one, print)),
-    );
+    let results: Vec<_> = turns
+        .flat_map(|guests| for_each_guest(guests, offline.is_some(), release_one, print))
+        .collect();
     if stops_all {
         stop::end(layout);
     }
@@ -464,7 +466,8 @@ fn cancel_many(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
     let mut open = read_state(layout)?.releases;
     open.retain(|release| selected.here.iter().any(|guest| guest.id == release.vmid));
     let mut failures = report_not_here(&selected);
-    let (mut cancelled, mut text) = (Vec::new(), String::new());
+    let mut cancelled = Vec::new();
+    let mut text = String::new();
     for release in open {
         match cancel(release.vmid, release.kind, layout) {
             Ok(answer) => {

@@ -143,7 +143,7 @@ fn set_advised(
     let may_cut = guest.kind == GuestKind::Qemu || args.selection.names(guest);
     let lower_limit = (may_cut && gains_nothing(&need.memory)).then(|| lower_limit(&need.memory));
     let idle = need.cpu.least;
-    let idle = idle.filter(|_| args.idle_cores && may_cut && gains_nothing(&need.cpu));
+    let idle = if args.idle_cores && may_cut && gains_nothing(&need.cpu) { idle } else { None };
     let cpu = need.cpu.advised.or(idle);
     let cpu = cpu.map(|cores| Cores::from_f64(cores).ceil());
     let memory = need.memory.advised.or(lower_limit.clone().and_then(Result::ok));

@@ -94,7 +94,9 @@ fn no_samples_message(vm: VmId, layout: &Layout, error: &HistoryError) -> String
     let known = state.as_ref().and_then(|state| state.vm(vm).zip(Some(&state.node)));
     match (error, known) {
         (HistoryError::NoSamples(_), Some((vm, here))) if vm.node != *here => {
-            let (kind, id, node) = (vm.kind, vm.vmid, &vm.node);
+            let kind = vm.kind;
+            let id = vm.vmid;
+            let node = &vm.node;
             format!("{kind} {id} is on node {node}: run the command there")
         }
         _ => etc_pve::no_such_vm(layout, vm).unwrap_or_else(|| error.to_string()),
@@ -110,7 +112,8 @@ pub(super) fn last_day(layout: &Layout, state: &State) -> BTreeMap<VmId, [String
     let Ok(reader) = reader(layout) else {
         return BTreeMap::new();
     };
-    let (from, step) = (state.at - Duration::from_secs(22 * 3600), Duration::from_secs(7200));
+    let from = state.at - Duration::from_secs(22 * 3600);
+    let step = Duration::from_secs(7200);
     let lines = |vm: VmId| {
         let series = reader.series(vm, from, state.at, Some(step)).ok()?;
         Some((vm, [&series.cpu, &series.memory].map(|of| words::sparkline(&of.need))))
@@ -166,7 +169,8 @@ fn minute(at: Moment) -> String {
 }
 
 fn text(trends: &Trends) -> String {
-    let (kind, id) = (trends.kind, trends.vmid);
+    let kind = trends.kind;
+    let id = trends.vmid;
     if trends.months.is_empty() {
         return format!("{kind} {id} has no samples yet. The agent stores one a minute.\n");
     }

@@ -68,8 +68,10 @@ impl Selection {
     /// The VMID, if the selection is nothing but one VMID. The JSON output then describes that guest, not a list.
     pub(super) fn single(&self) -> Option<VmId> {
         let mut patterns = self.patterns();
-        let only = patterns.next().filter(|_| patterns.next().is_none())?;
-        only.single_id()
+        match (patterns.next(), patterns.next()) {
+            (Some(only), None) => only.single_id(),
+            _ => None,
+        }
     }
 
     /// The arguments other than `--all`.
@@ -93,12 +95,13 @@ impl Selection {
     /// are named: the command then refuses them with the reason.
     pub(super) fn resolve_for_change(&self, layout: &Layout) -> Result<Selected, Failure> {
         let mut selected = self.resolve(layout)?;
-        let (selection, root) = (self.clone(), layout.clone());
+        let selection = self.clone();
+        let root = layout.clone();
         let without_excluded = move || {
-            let ids = Vec::from_iter(selected.here.iter().map(|guest| guest.id));
+            let ids: Vec<_> = selected.here.iter().map(|guest| guest.id).collect();
             // The command itself reports the files that cannot be read.
-            if let (Ok(settings), Ok(datacenter)) =
-                (read_active_settings(&root), read_datacenter(&root, &ids))
+            if let Ok(settings) = read_active_settings(&root)
+                && let Ok(datacenter) = read_datacenter(&root, &ids)
             {
                 selected.here.retain(|guest| {
                     let text = pmxcfs::read_vm_config(&root, &guest.node, guest.id);
@@ -115,16 +118,18 @@ impl Selection {
     /// Looks the guests up in /etc/pve. Only its own VMID selects a template.
     pub(super) fn resolve(&self, layout: &Layout) -> Result<Selected, Failure> {
         etc_pve::check_answers(layout)?;
-        let (selection, layout) = (self.clone(), layout.clone());
+        let selection = self.clone();
+        let layout = layout.clone();
         etc_pve::with_deadline(move || selection.read(&layout))?
     }
 
     fn read(&self, layout: &Layout) -> Result<Selected, Failure> {
-        let (this_node, list) = (node_name(layout)?, VmList::read(layout)?);
+        let this_node = node_name(layout)?;
+        let list = VmList::read(layout)?;
         let by_pool = self.patterns().any(|p| matches!(p, VmPattern::Pool(_)));
         let datacenter = if by_pool { Datacenter::read(layout)? } else { Datacenter::default() };
         let by_config =
-            (self.patterns()).any(|p| matches!(p, VmPattern::Name(_) | VmPattern::Tag(_)));
+            self.patterns().any(|p| matches!(p, VmPattern::Name(_) | VmPattern::Tag(_)));
         let mut selected =
             Selected { unmatched: self.patterns().cloned().collect(), ..Selected::default() };
         for (id, listed) in list.valid_guests() {
@@ -150,7 +155,7 @@ impl Selection {
                     node: listed.node.clone(),
                     name: config.name.to_string(),
                 });
-            } else if let (true, Err(why)) = (by_config, text) {
+            } else if by_config && let Err(why) = text {
                 selected.unreadable.insert(id, why.to_string());
             }
         }

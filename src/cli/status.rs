@@ -284,7 +284,7 @@ fn guest_table(state: &State, now: Moment, width: usize, last_day: &LastDay) -> 
         text += &format!("{}\n{dim}{legend}{dim:#}\n", table.render(width));
     }
     if !plain.is_empty() {
-        let plain = Vec::from_iter(plain.iter().map(|vm| vm.vmid));
+        let plain: Vec<_> = plain.iter().map(|vm| vm.vmid).collect();
         text += &format!("Without a range, at their configured sizes: {}\n", ranges(&plain));
     }
     text
@@ -292,7 +292,8 @@ fn guest_table(state: &State, now: Moment, width: usize, last_day: &LastDay) -> 
 
 /// The line about the memory with which guests can start.
 fn free_for_starts(capacity: MemoryCapacity) -> String {
-    let (now, later) = (capacity.can_start, capacity.can_start_after_reclaiming);
+    let now = capacity.can_start;
+    let later = capacity.can_start_after_reclaiming;
     let mut line = format!("Free for starting guests: {now} now");
     if later > now {
         line += &format!(", {later} with ballooning");
@@ -415,7 +416,8 @@ fn wide_table(state: &State, guests: &[&VmState], now: Moment, last_day: &LastDa
 
 /// `vCPUs 1 → 4, applied 5 min ago`.
 pub(super) fn last_change(done: &ChangeResult, now: Moment) -> String {
-    let (word, ago) = (done.outcome.word(), span(now.since(done.at)));
+    let word = done.outcome.word();
+    let ago = span(now.since(done.at));
     format!("{}, {word} {ago} ago", done.change)
 }
 

@@ -13,7 +13,8 @@ use vm_autoscale_model::{Figures, Moment};
 use vm_autoscale_record::State;
 
 pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {
-    let (state, now) = (read_state(layout)?, clock::now());
+    let state = read_state(layout)?;
+    let now = clock::now();
     warn_if_inactive(&state, format);
     let shown = show(format, &state.agent, || text(&state, now));
     Ok(shown.or_attention(inactivity_reason(&state, now).is_some()))
@@ -31,7 +32,8 @@ fn text(state: &State, now: Moment) -> String {
     }
     text += "\nFailures since the agent started:\n";
     for (boundary, failures) in &figures.failures {
-        let (count, ago) = (failures.count, span(now.since(failures.last)));
+        let count = failures.count;
+        let ago = span(now.since(failures.last));
         let count = counted(count, "time");
         text += &format!("  {boundary:23}  {count}, last {ago} ago: {}\n", failures.why);
     }
@@ -40,7 +42,8 @@ fn text(state: &State, now: Moment) -> String {
 
 /// The rows about the process of the agent, its ticks and its slots.
 fn work_rows(state: &State, now: Moment) -> [(&'static str, String); 4] {
-    let (agent, figures) = (&state.agent, &state.agent.figures);
+    let agent = &state.agent;
+    let figures = &state.agent.figures;
     let Figures { ticks, slots, .. } = figures;
     let runs = now.since(agent.since);
     let percent = 100.0 * figures.cpu.as_secs_f64() / runs.as_secs_f64().max(1.0);

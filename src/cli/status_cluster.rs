@@ -17,7 +17,8 @@ use vm_autoscale_pve::{Members, VmList};
 
 pub(super) fn run(viewer: Option<&Viewer>, layout: &Layout, format: OutputFormat) -> CommandResult {
     let files = Mounted::new(layout.clone());
-    let (members, list) = (Members::read(layout)?, VmList::read(layout)?);
+    let members = Members::read(layout)?;
+    let list = VmList::read(layout)?;
     let mut overview = Overview::read(&files, &members, &list, clock::now())
         .map_err(|e| format!("the state of the cluster cannot be read: {e}"))?;
     if let Some(viewer) = viewer {
@@ -28,7 +29,9 @@ pub(super) fn run(viewer: Option<&Viewer>, layout: &Layout, format: OutputFormat
         Ok(state) => inactivity_reason(&state, overview.at),
         Err(failure) => Some(failure.message),
     };
-    if let (Some(why), true) = (&warning, format != OutputFormat::Text) {
+    if let Some(why) = &warning
+        && format != OutputFormat::Text
+    {
         print_stderr(why);
     }
     let text = || {
@@ -77,7 +80,10 @@ fn problems(overview: &Overview) -> String {
     for node in &overview.nodes {
         let has_problems = |it: &ClusterWarning| matches!(it, ClusterWarning::Problems(_));
         let counted = node.attention.iter().any(has_problems);
-        let Some(agent) = node.agent.as_ref().filter(|_| counted) else {
+        if !counted {
+            continue;
+        }
+        let Some(agent) = node.agent.as_ref() else {
             continue;
         };
         text += &format!("\nProblems on {} (more: vm-autoscale doctor --cluster)\n", node.node);

@@ -76,7 +76,10 @@ impl Table {
 
     /// The line of a row, and the lines of its last text if that does not fit.
     fn lines(&self, row: &[Cell], widths: &[usize], width: usize) -> String {
-        let Some((last, others)) = row.split_last().filter(|_| self.keeps_last) else {
+        if !self.keeps_last {
+            return line(row, widths, width);
+        }
+        let Some((last, others)) = row.split_last() else {
             return line(row, widths, width);
         };
         let taken = widths[..others.len()].iter().filter(|width| **width > 0);
@@ -84,7 +87,8 @@ impl Table {
         if width < NARROWEST || last.text.chars().count() <= space {
             return line(row, widths, width);
         }
-        let (text, style) = (sanitize(&last.text, usize::MAX), last.style);
+        let text = sanitize(&last.text, usize::MAX);
+        let style = last.style;
         let below = wrapped(&text, width - BELOW);
         let below = below.lines().map(|line| format!("{:BELOW$}{style}{line}{style:#}\n", ""));
         line(others, widths, width) + &below.collect::<String>()
@@ -106,7 +110,8 @@ fn line(row: &[Cell], widths: &[usize], mut space: usize) -> String {
         if most == 0 {
             break;
         }
-        let (style, text) = (cell.style, cut(&cell.text, most));
+        let style = cell.style;
+        let text = cut(&cell.text, most);
         if !text.is_empty() {
             line += &" ".repeat(padding);
             line += &format!("{style}{text}{style:#}");

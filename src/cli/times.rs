@@ -48,7 +48,7 @@ impl When {
             Self::Clock(time) => {
                 let day = zone.date(before)?;
                 let on = |day: Date| zone.moment(day.to_datetime(time));
-                (on(day).filter(|at| *at <= before)).or_else(|| on(day.yesterday().ok()?))
+                on(day).filter(|at| *at <= before).or_else(|| on(day.yesterday().ok()?))
             }
             Self::Day(day) => zone.start_of(day),
             Self::Local(local) => zone.moment(local),
@@ -63,7 +63,7 @@ impl When {
             (Self::Clock(time), Some(after)) => {
                 let day = zone.date(after)?;
                 let on = |day: Date| zone.moment(day.to_datetime(time));
-                (on(day).filter(|at| *at >= after)).or_else(|| on(day.tomorrow().ok()?))
+                on(day).filter(|at| *at >= after).or_else(|| on(day.tomorrow().ok()?))
             }
             _ => self.start(now, now, zone),
         }
@@ -89,8 +89,8 @@ impl TimeRange {
         let dated_end = to.filter(|to| !matches!(to, When::Clock(_)));
         let dated_end = dated_end.and_then(|to| to.end(None, now, zone));
         let before = dated_end.map_or(now, |end| now.min(end - Duration::from_millis(1)));
-        let from = (from.map(|from| from.start(before, now, zone).ok_or(beyond))).transpose()?;
-        let to = (to.map(|to| to.end(from, now, zone).ok_or(beyond))).transpose()?;
+        let from = from.map(|from| from.start(before, now, zone).ok_or(beyond)).transpose()?;
+        let to = to.map(|to| to.end(from, now, zone).ok_or(beyond)).transpose()?;
         match from.zip(to) {
             Some((from, to)) if from >= to => Err(format!(
                 "the start, {from}, is not before the end, {to}; correct --from or --to"

@@ -249,7 +249,10 @@ impl Top {
     /// Reads the last changes of the explained VM if there may be new ones. If the history cannot be read, no changes
     /// are shown; `explain` shows why.
     fn read_changes(&mut self, changes_of: impl Fn(&VmState) -> io::Result<Vec<Event>>) {
-        let Some(vm) = self.vm().filter(|_| self.open) else {
+        if !self.open {
+            return;
+        }
+        let Some(vm) = self.vm() else {
             return;
         };
         let last = [&vm.cpu.last, &vm.memory.last].into_iter().flatten();

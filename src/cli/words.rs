@@ -52,7 +52,7 @@ pub(super) fn utilization(state: &ResourceState) -> Option<f64> {
 /// The shrink that is due if usage stays the same; `None` if something else blocks the resource.
 pub(super) fn next_shrink(state: &ResourceState) -> Option<&NextShrink> {
     let waits = matches!(state.reason, Reason::Fits | Reason::Watching { .. });
-    state.outlook.as_ref()?.shrink.as_ref().filter(|_| waits)
+    if waits { state.outlook.as_ref()?.shrink.as_ref() } else { None }
 }
 
 /// The next step, or a few words about why there is no step.

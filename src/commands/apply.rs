@@ -37,7 +37,8 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     if commands.needs_decision {
         return commands.waiting.push(request);
     }
-    let (planned, kind) = (commands.applying.recommended.clone(), daemon.kind_of(vm));
+    let planned = commands.applying.recommended.clone();
+    let kind = daemon.kind_of(vm);
     // The command does not wait for a change in progress, which outdates the recommendation.
     let changes = daemon.activity().check_free(kind, vm).and_then(|()| {
         let state = daemon.state().ok_or_else(ApiProblem::no_state_yet)?;

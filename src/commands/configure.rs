@@ -82,7 +82,8 @@ fn configure(layout: &Layout, text: &str, digest: Option<&str>) -> Result<(), Ap
 
 /// Checks that `text` is valid, alone and together with the node's own file.
 fn check(layout: &Layout, text: &str) -> Result<(), LoadError> {
-    let (own, name) = (layout.config_file(), layout.pve().join(cluster::CONFIG));
+    let own = layout.config_file();
+    let name = layout.pve().join(cluster::CONFIG);
     let read = config::read_over::<notify::Settings>(
         &config::contents(&own)?,
         &own,

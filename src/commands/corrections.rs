@@ -14,7 +14,7 @@ use vm_autoscale_pve::packages::hibernation_warning;
 /// Checks each of `vms`, whose locks were released, and corrects it if necessary.
 pub(super) fn check(daemon: &mut dyn Daemon, vms: impl IntoIterator<Item = VmId>) {
     let free = vms.into_iter().filter(|vm| may_correct(daemon, *vm));
-    let vms = Vec::from_iter(free.map(|vm| (vm, state_of(daemon, vm).is_some())));
+    let vms: Vec<_> = free.map(|vm| (vm, state_of(daemon, vm).is_some())).collect();
     if vms.is_empty() {
         return;
     }
@@ -22,7 +22,7 @@ pub(super) fn check(daemon: &mut dyn Daemon, vms: impl IntoIterator<Item = VmId>
     let find = move || {
         let due =
             vms.into_iter().filter(|(vm, is_managed)| is_due(&layout, &node, *vm, *is_managed));
-        Vec::from_iter(due.map(|(vm, _)| vm))
+        due.map(|(vm, _)| vm).collect::<Vec<_>>()
     };
     // After a failure, the check of the next tick finds the same.
     queue::spawn(daemon, pools::PLANS.run(find), |daemon, due| {

@@ -31,11 +31,13 @@ pub(super) struct ManageOrder {
 }
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrder) {
-    let (vm, dry_run) = (order.vm, order.dry_run);
+    let vm = order.vm;
+    let dry_run = order.dry_run;
     if let Err(problem) = admin_limits::check(&order.limits, &request.rights) {
         return queue::finish(daemon, request, Err(problem));
     }
-    let (context, rights) = (daemon.context(), request.rights.clone());
+    let context = daemon.context();
+    let rights = request.rights.clone();
     let users = daemon.users().clone();
     let leaves_vcpus_offline = order.limits.cpu_method.is_none()
         && daemon.state().is_some_and(|state| state.leaves_vcpus_offline(vm));
@@ -52,8 +54,10 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
         Ok(add_reach(&context, &order, managed).await)
     };
     let answer = move |mut managed: Managed| {
-        for range in managed.reach.ranges.iter_mut().filter(|_| leaves_vcpus_offline) {
-            range.note_offline_vcpus(vm, is_windows);
+        if leaves_vcpus_offline {
+            for range in &mut managed.reach.ranges {
+                range.note_offline_vcpus(vm, is_windows);
+            }
         }
         CommandResult::Managed(managed.into())
     };
@@ -129,7 +133,8 @@ async fn manage(
     users: &Users,
     order: &ManageOrder,
 ) -> Result<Managed, ApiProblem> {
-    let (vm, profile) = (order.vm, order.profile.as_deref());
+    let vm = order.vm;
+    let profile = order.profile.as_deref();
     let Context { executor, layout, settings, .. } = context;
     let refused = |why: String| ApiProblem::new(ProblemCode::Conflict, why);
     let failed = |why: OutcomeCause| ApiProblem::new(ProblemCode::Failed, why.to_string());

@@ -93,7 +93,7 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
             let needs_correction = corrections::is_needed(&found, &layout);
             Some((found, needs_correction))
         };
-        Vec::from_iter(vms.into_iter().map(check))
+        vms.into_iter().map(check).collect::<Vec<_>>()
     });
     daemon.queue().next_starts.is_running = true;
     queue::spawn(daemon, work, |daemon, found| {
@@ -125,14 +125,15 @@ pub(super) fn is_free(daemon: &dyn Daemon, vm: VmId) -> bool {
 
 /// The guests to check, each with its state. They count as `checked` from now on.
 fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(VmId, GuestState)> {
-    let (mut due, now) = (Vec::new(), Instant::now());
+    let mut due = Vec::new();
+    let now = Instant::now();
     let settings = daemon.context().settings;
-    let others = BTreeSet::from_iter(daemon.guests().running_others().map(|(_, vm)| vm.id));
+    let others: BTreeSet<_> = daemon.guests().running_others().map(|(_, vm)| vm.id).collect();
     for guest in daemon.guests().local_guests() {
-        let (vm, Ok(config)) = (guest.id, guest.config) else {
-            continue;
-        };
-        let (last, managed) = (checked.get(&vm), state_of(daemon, vm));
+        let vm = guest.id;
+        let Ok(config) = guest.config else { continue };
+        let last = checked.get(&vm);
+        let managed = state_of(daemon, vm);
         let has_dimms = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
         let has = managed.and_then(|state| state.memory.allocation.get());
         let has = has.map(|has| Mib::from_f64(has.value()));
@@ -181,7 +182,10 @@ fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option
     {
         checked.again = Some(Instant::now() + AGAIN_AFTER);
     }
-    let Some(aftermath) = found.filter(|_| daemon.guests().is_here(vm)) else {
+    if !daemon.guests().is_here(vm) {
+        return;
+    }
+    let Some(aftermath) = found else {
         return;
     };
     let found = aftermath.next_start.clone();

@@ -70,7 +70,8 @@ pub(crate) fn settings_for_release(
     if let Ok(loaded) = cluster::read_active_settings::<notify::Settings>(layout) {
         return Ok((loaded.settings, None));
     }
-    let (file, shared) = (layout.config_file(), SharedSettings::read_current(layout));
+    let file = layout.config_file();
+    let shared = SharedSettings::read_current(layout);
     let rest = cluster::active_settings_with::<notify::Settings>(layout, b"", &file, &shared)?;
     let why = ReleaseWarning::FaultyConfiguration(file);
     Ok((rest.loaded.settings, Some(why)))
@@ -219,7 +220,8 @@ pub(crate) async fn managed_or_changed(layout: &Layout) -> Result<Vec<ToRelease>
     let datacenter = Datacenter::read_for(layout, &settings.select).map_err(|e| e.to_string())?;
     let files = Mounted::new(layout.clone()).for_one_pass();
     let reports = AgentReport::read_all(&files).map_err(|e| e.to_string())?;
-    let mut reports = BTreeMap::from_iter(reports.into_iter().filter_map(|it| Some((it.0, it.1?))));
+    let mut reports: BTreeMap<_, _> =
+        reports.into_iter().filter_map(|it| Some((it.0, it.1?))).collect();
     let here = node(layout).map_err(|e| e.to_string())?;
     let reduced = reduced_vms(layout, &here).await?;
     reports.remove(&here);
@@ -228,7 +230,8 @@ pub(crate) async fn managed_or_changed(layout: &Layout) -> Result<Vec<ToRelease>
     };
     let mut guests = Vec::new();
     for (vm, guest) in list.valid_guests() {
-        let (kind, node) = (guest.kind.unwrap_or_default(), &guest.node);
+        let kind = guest.kind.unwrap_or_default();
+        let node = &guest.node;
         let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
         let text = text.unwrap_or_default();
         let config = VmConfig::parse(&text);
@@ -270,7 +273,8 @@ pub(crate) async fn still_reduced_vms(
     layout: &Layout,
     node: &NodeName,
 ) -> Result<BTreeMap<VmId, Mib>, String> {
-    let (files, mut reduced) = (Mounted::new(layout.clone()), reduced_vms(layout, node).await?);
+    let files = Mounted::new(layout.clone());
+    let mut reduced = reduced_vms(layout, node).await?;
     reduced.retain(|vm, _| matches!(VmFacts::read(&files, *vm), Ok(Some(_))));
     Ok(reduced)
 }
@@ -308,7 +312,7 @@ pub(crate) async fn prepare(
     } else {
         prepare::prepare(&context, order, false).await
     };
-    let answer = (prepared.clone()).map(|prepared| CommandResult::Prepared(prepared.into()));
+    let answer = prepared.clone().map(|prepared| CommandResult::Prepared(prepared.into()));
     let order = Command::Prepare {
         vmid: order.vm,
         dry_run: false,

@@ -43,7 +43,8 @@ pub(super) fn end_if_abandoned(daemon: &mut dyn Daemon, pause: Option<&Pause>) {
 
 pub(super) fn pause(daemon: &mut dyn Daemon, request: Request, scope: PauseScope, reason: String) {
     records::record_start(daemon, &request);
-    let (context, by) = (daemon.context(), request.by.clone());
+    let context = daemon.context();
+    let by = request.by.clone();
     let work = begin(context.layout, context.node, scope, reason, by);
     queue::spawn(daemon, work, |daemon, result| {
         if let Ok(paused) = &result {
@@ -103,7 +104,8 @@ pub(super) async fn end(layout: Layout, scope: PauseScope) -> Result<Resumed, Ap
         PauseScope::Cluster => PauseScope::Node,
         PauseScope::Node => PauseScope::Cluster,
     };
-    let (files, own) = (Mounted::new(layout.clone()), layout.clone());
+    let files = Mounted::new(layout.clone());
+    let own = layout.clone();
     let remove = move || match scope {
         PauseScope::Cluster => pause::resume_cluster(&files).map_err(|e| e.to_string()),
         PauseScope::Node => pause::resume_node(&own).map_err(|e| of_file(&own, &e)),

@@ -9,7 +9,8 @@ use vm_autoscale_model::{Actor, Command, DeflateOnOom, Mib, VirtioMemChange, VmI
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
-    let (vm, is_root) = (order.vm, order.is_root);
+    let vm = order.vm;
+    let is_root = order.is_root;
     let dry_run = request.command.is_dry_run();
     if is_undo && (dry_run || order.deflate_on_oom) {
         let why = "undo cannot be combined with dry_run or deflate_on_oom";
@@ -146,11 +147,12 @@ pub(super) fn detail(prepared: &Prepared) -> String {
     let deflation = (prepared.deflate_on_oom == DeflateOnOom::Added)
         .then(|| "added deflate-on-oom to args".to_owned());
     let undone = prepared.undone.as_ref().map(|it| format!("took back {}", it.restored.join(", ")));
-    let set = (prepared.set.iter()).map(|setting| {
+    let set = prepared.set.iter().map(|setting| {
         let (option, value) = setting.target();
         format!("{option}: {}", value.unwrap_or("default"))
     });
-    let set = (!prepared.set.is_empty()).then(|| format!("set {}", Vec::from_iter(set).join(", ")));
+    let set =
+        (!prepared.set.is_empty()).then(|| format!("set {}", set.collect::<Vec<_>>().join(", ")));
     let device = prepared.virtio_mem.map(|change| match change {
         VirtioMemChange::Added => "added a virtio-mem device to args".to_owned(),
         VirtioMemChange::Removed => "took the virtio-mem device out of args".to_owned(),

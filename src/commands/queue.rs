@@ -152,7 +152,8 @@ pub(super) fn spawn<T: Send + 'static>(
     let queue = daemon.queue();
     queue.running_tasks += 1;
     queue.latest_start = Instant::now();
-    let (steps, work) = (queue.steps.0.clone(), Box::pin(work));
+    let steps = queue.steps.0.clone();
+    let work = Box::pin(work);
     tokio::spawn(async move {
         let result = work.await;
         // Sending fails only while the daemon stops.
@@ -179,7 +180,8 @@ pub(super) fn spawn_setting_options<T: Send + 'static>(
 /// Returns `request` if `vm` is free. During a change the command waits and starts again later; during a release it is
 /// refused.
 pub(super) fn when_free(daemon: &mut dyn Daemon, request: Request, vm: VmId) -> Option<Request> {
-    let (kind, activity) = (daemon.kind_of(vm), daemon.activity());
+    let kind = daemon.kind_of(vm);
+    let activity = daemon.activity();
     // A release that waits for memory lets other commands run, but it would undo an opt-in later.
     if matches!(request.command, Command::Manage { .. }) && activity.releases.contains(vm) {
         let problem = ApiProblem::new(ProblemCode::Conflict, detail::being_released(kind, vm));

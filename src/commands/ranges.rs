@@ -80,9 +80,8 @@ impl GuestRanges {
     /// Updates the memory that `vm` can count on. That follows the needs of all guests, and is no reason for a new assessment.
     fn follow_node(&mut self, vm: &VmView, node: &CountsOn, now: Instant) {
         let memory = self.ranges.iter().position(|range| range.counts_on().is_some());
-        let (Some(index), Some(&most)) = (memory, node.managed.get(&vm.id)) else {
-            return;
-        };
+        let Some(index) = memory else { return };
+        let Some(&most) = node.managed.get(&vm.id) else { return };
         let mut range = &self.ranges[index];
         let figure = most.min(Mib::from_f64(range.max));
         let is_outdated = match range.hindrance {
@@ -129,7 +128,7 @@ impl PartialEq for SameConfig {
 impl Ranges {
     /// Adds the ranges to the guests in `state`.
     pub(crate) fn fill_in(&self, state: &mut State) {
-        state.released = Vec::from_iter(self.released.iter().copied());
+        state.released = self.released.iter().copied().collect();
         for vm in &mut state.vms {
             if let Some(guest) = self.guests.get(&vm.vmid) {
                 vm.ranges = Arc::clone(&guest.ranges);
@@ -243,7 +242,8 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         let account = || account.clone().ok_or_else(String::new);
         Some((vm, assess(&files, &node, &settings, vm, readings, account).ok()?))
     };
-    let work = pools::RANGES.run(move || Vec::from_iter(to_assess.into_iter().filter_map(assess)));
+    let work =
+        pools::RANGES.run(move || to_assess.into_iter().filter_map(assess).collect::<Vec<_>>());
     queue::spawn(daemon, work, |daemon, found| {
         daemon.queue().ranges.is_running = false;
         let mut found = found.unwrap_or_default();
@@ -304,7 +304,8 @@ fn start(daemon: &mut dyn Daemon, vm: VmId, due: Due, doubts_dimms: bool) {
         let ranges = &mut daemon.queue().ranges;
         ranges.preparing.remove(&vm);
         if let Some(guest) = ranges.guests.get_mut(&vm) {
-            (guest.due, guest.repair) = (None, None);
+            guest.due = None;
+            guest.repair = None;
             guest.failed = failure.as_ref().map(|_| Instant::now());
         }
         if let Some(why) = failure
@@ -383,7 +384,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     }
     log(kind, vm, &news);
     let has_hindrance = ranges.iter().any(|range| range.most < range.max);
-    guest.again = guest.again.filter(|_| has_hindrance || waits);
+    guest.again = if has_hindrance || waits { guest.again } else { None };
     guest.ranges = ranges.into();
     if is_new_and_plain {
         daemon.queue().ranges.without_range.insert(vm);
@@ -392,7 +393,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
 
 fn log_without_range(vms: BTreeSet<VmId>) {
     if !vms.is_empty() {
-        let vms = present::ranges(&Vec::from_iter(vms));
+        let vms = present::ranges(&vms.into_iter().collect::<Vec<_>>());
         tracing::info!(
             "managed without a range, so at their configured sizes: {vms}; `cpu.max` or `memory.max` lets a guest grow"
         );
@@ -447,7 +448,7 @@ fn warn_of_unused_sections(daemon: &dyn Daemon, settings: &Settings, warned: &mu
     let earlier = std::mem::take(warned);
     for vm in settings.vms.keys().copied().filter(|vm| state_of(daemon, *vm).is_none()) {
         let why = if guests.exists(vm) {
-            let guest = guests.candidate(vm).filter(|_| guests.is_here(vm));
+            let guest = if guests.is_here(vm) { guests.candidate(vm) } else { None };
             guest.and_then(|guest| settings.unused_section(&guest))
         } else {
             Some(
@@ -470,8 +471,8 @@ fn log_released(daemon: &dyn Daemon, settings: &Settings, logged: &mut BTreeSet<
         guests.is_here(*vm)
             && guests.candidate(*vm).is_some_and(|guest| settings.is_released_but_listed(&guest))
     };
-    let released = BTreeSet::from_iter(guests.released().filter(is_selected));
-    let new = Vec::from_iter(released.difference(logged).copied());
+    let released: BTreeSet<_> = guests.released().filter(is_selected).collect();
+    let new: Vec<_> = released.difference(logged).copied().collect();
     match new[..] {
         [] => {}
         [vm] => {

@@ -34,7 +34,8 @@ pub(super) fn record_end(
 }
 
 fn event_of(request: &Request, result: &Result<CommandResult, ApiProblem>) -> EventKind {
-    let (by, command) = (request.by.clone(), request.command.clone());
+    let by = request.by.clone();
+    let command = request.command.clone();
     command_event(command_record(request.id, by, command, result))
 }
 

@@ -34,7 +34,8 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
         let problem = ApiProblem::new(ProblemCode::Forbidden, why);
         return queue::finish(daemon, request, Err(problem));
     }
-    let (context, rights) = (daemon.context(), request.rights.clone());
+    let context = daemon.context();
+    let rights = request.rights.clone();
     let check = async move {
         tag_rights::check_opt_out(&context.layout, &context.settings, &rights, vm).await
     };
@@ -74,7 +75,7 @@ pub(crate) fn accept_requests(daemon: &mut dyn Daemon, requests: &[(VmId, Releas
 
 /// Starts the attempts that are due. While the daemon stops, they only store their requests.
 pub(super) fn start_due(daemon: &mut dyn Daemon) {
-    let open = Vec::from_iter(daemon.activity().releases.open().map(|(vm, ..)| vm));
+    let open: Vec<_> = daemon.activity().releases.open().map(|(vm, ..)| vm).collect();
     for vm in open {
         start_if_due(daemon, vm);
     }
@@ -149,7 +150,8 @@ async fn run_attempt(
     at: Situation,
     attempt: Attempt,
 ) -> Result<AttemptEnd, String> {
-    let (layout, vm) = (&context.layout, at.vm);
+    let layout = &context.layout;
+    let vm = at.vm;
     if let Some(why) = attempt.obstacle {
         requests::store(layout, vm, attempt.request).await?;
         return Err(why);
@@ -175,7 +177,8 @@ async fn run_attempt(
         Ok(None) | Err(_) => {}
     }
     let mut release = Release::new(vm, attempt.request.by.clone(), attempt.request.force);
-    (release.has_lacked_memory, release.is_retry) = (attempt.has_lacked_memory, attempt.is_retry);
+    release.has_lacked_memory = attempt.has_lacked_memory;
+    release.is_retry = attempt.is_retry;
     // A request of another node moves to the disk.
     requests::store(layout, vm, attempt.request).await?;
     remove_request(layout.clone(), at, Place::Cluster).await;

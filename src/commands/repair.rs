@@ -70,9 +70,10 @@ pub(crate) fn update_file(daemon: &mut dyn Daemon, vm: VmId, update: FileUpdate)
             daemon.record_event(Some(vm), EventKind::BaselineStored { what });
         }
         let Err(why) = recorded.result else { return };
-        let (kind, repairs) = (daemon.kind_of(vm), &mut daemon.queue().repairs);
+        let kind = daemon.kind_of(vm);
+        let repairs = &mut daemon.queue().repairs;
         repairs.unrecorded.insert(vm, Instant::now());
-        if (repairs.results).is_new(&format!("{vm} {}", without_numbers(&why.to_string()))) {
+        if repairs.results.is_new(&format!("{vm} {}", without_numbers(&why.to_string()))) {
             tracing::info!(
                 VMID = vm.get(),
                 "{kind} {vm}: cannot update its configuration after a change of its size: {why}; the agent tries again every minute"

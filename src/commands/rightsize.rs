@@ -13,7 +13,8 @@ use super::run::{problem, run_command};
 use super::{Context, Daemon, NodeLock, queue, records};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
-    let (context, command) = (daemon.context(), request.command.clone());
+    let context = daemon.context();
+    let command = request.command.clone();
     let work = async move { carry_out(&context, vm, &command).await.map(CommandResult::SizesSet) };
     if request.command.is_dry_run() {
         return queue::spawn(daemon, work, |daemon, result| queue::finish(daemon, request, result));
@@ -111,7 +112,7 @@ pub(super) fn detail(set: &SizesSet) -> String {
     });
     let left_out = set.left_out.iter();
     let left_out = left_out.map(|it| format!("{} left out: {}", it.resource, it.why));
-    match Vec::from_iter(changes.chain(left_out)) {
+    match changes.chain(left_out).collect::<Vec<_>>() {
         parts if parts.is_empty() => NOTHING_TO_SET.to_owned(),
         parts => parts.join("; "),
     }

@@ -35,7 +35,8 @@ pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
     command: &mut C,
     offline: Option<Mib>,
 ) -> Result<(), Refusal> {
-    let (mut readings, mut commitment) = (CommandReadings::default(), None);
+    let mut readings = CommandReadings::default();
+    let mut commitment = None;
     loop {
         let plan = next_plan(context, vm, command, offline, &mut readings, &mut commitment);
         let (guest, plan) = plan.await?;
@@ -72,7 +73,8 @@ async fn next_plan<C: GuestCommand + Send + 'static>(
         let mut next = command.clone();
         let plan = move |inputs: &Inputs<'_, Mounted>| next.plan(inputs).map(|plan| (next, plan));
         let (guest, planned) = with_inputs(context, vm, readings.clone(), plan).await?;
-        let (layout, config) = (&context.layout, &guest.config);
+        let layout = &context.layout;
+        let config = &guest.config;
         match planned {
             Ok((next, plan)) => {
                 if let Some((account, size)) = context.account.as_ref().zip(plan.commits) {
@@ -110,7 +112,8 @@ pub(super) async fn with_inputs<T: Send + 'static>(
     readings: CommandReadings,
     work: impl FnOnce(&Inputs<'_, Mounted>) -> T + Send + 'static,
 ) -> Result<(OwnedConfig, T), Refusal> {
-    let (files, node) = (context.files.clone(), context.node.clone());
+    let files = context.files.clone();
+    let node = context.node.clone();
     let settings = Arc::clone(&context.settings);
     let read = pools::PLANS.run(move || read_inputs(&files, &node, &settings, vm, &readings, work));
     read.await.map_err(|why| Refusal::Unavailable(format!("cannot read /etc/pve: {why}")))?

@@ -38,9 +38,11 @@ pub(super) fn compare_if_due(daemon: &mut dyn Daemon) {
         return;
     }
     *last = Some((Instant::now(), Arc::clone(&settings), prepared));
-    let guests = Vec::from_iter(
-        daemon.guests().local_guests().filter_map(|guest| Some((guest.id, guest.config.ok()?))),
-    );
+    let guests: Vec<_> = daemon
+        .guests()
+        .local_guests()
+        .filter_map(|guest| Some((guest.id, guest.config.ok()?)))
+        .collect();
     let work = pools::SELECTION.run(move || {
         let guests = guests.iter().map(|(vm, config)| (*vm, &**config));
         SelectionDifferences::find::<vm_autoscale_notify::Settings>(&layout, &settings, guests)
@@ -54,9 +56,12 @@ pub(super) fn compare_if_due(daemon: &mut dyn Daemon) {
 }
 
 fn report(daemon: &mut dyn Daemon, mut found: SelectionDifferences) {
-    let (prepared, warning) = (daemon.queue().prepared_vms(), found.warning());
+    let prepared = daemon.queue().prepared_vms();
+    let warning = found.warning();
     let last = &mut daemon.queue().selections;
-    if let Some(warning) = warning.as_ref().filter(|_| warning != last.logged) {
+    if warning != last.logged
+        && let Some(warning) = warning.as_ref()
+    {
         tracing::warn!("{warning}");
     }
     last.logged = warning;

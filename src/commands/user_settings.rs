@@ -32,7 +32,8 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     records::record_start(daemon, &request);
     let users = daemon.users().clone();
     let by = request.by.clone();
-    let (key, rights) = (request.key.clone(), request.rights.clone());
+    let key = request.key.clone();
+    let rights = request.rights.clone();
     let work = pools::USER_SETTINGS.run(move || {
         let mut is_copy = false;
         let changed = users.change(vm, now, |settings| {
@@ -105,7 +106,8 @@ fn check_command(
     vm: VmId,
     now: Moment,
 ) -> Result<Vec<String>, ApiProblem> {
-    let (kind, state) = (daemon.kind_of(vm), daemon.state());
+    let kind = daemon.kind_of(vm);
+    let state = daemon.state();
     let is_removal = matches!(command, Command::Withdraw { .. } | Command::Unlimit { .. });
     if daemon.activity().releases.holds(vm) && !is_removal {
         let why = detail::being_released(kind, vm);
@@ -171,9 +173,9 @@ fn apply_user_command(
         _ => Ok(()),
     };
     let check_limit_owners = |limits: &UserLimits, cpu: bool, memory: bool| {
-        let of_cpu = limits.cpu.as_ref().filter(|_| cpu);
+        let of_cpu = if cpu { limits.cpu.as_ref() } else { None };
         check_owner(of_cpu.map(|limit| &limit.by), "the limits of the CPU")?;
-        let of_memory = limits.memory.as_ref().filter(|_| memory);
+        let of_memory = if memory { limits.memory.as_ref() } else { None };
         check_owner(of_memory.map(|limit| &limit.by), "the limits of the memory")
     };
     match command {

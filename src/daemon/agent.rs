@@ -151,7 +151,8 @@ impl Agent {
             events.open(&self.config.notify, layout, node).await?;
         }
         let readings = self.observe().await;
-        let (process, records) = (&self.process, &mut self.records);
+        let process = &self.process;
+        let records = &mut self.records;
         let is_selected = |vm: &VmView| {
             vm.unreadable.is_some()
                 || self.config.settings.selection(&vm.candidate()) != Selection::No
@@ -202,7 +203,8 @@ impl Agent {
             self.weekly.tick(&self.process, &self.config, &self.records);
         }
         commands::decided(self, &of_managed(&snapshot, &plan), plan.recommended);
-        let (settings, records) = (&self.config.settings, &mut self.records);
+        let settings = &self.config.settings;
+        let records = &mut self.records;
         self.services.export_metrics(records, &settings.metrics);
         records.ticks.record_tick(due, began, settings.check_interval);
     }
@@ -241,7 +243,8 @@ impl Agent {
         let began = self.commands.account.begin_decision();
         let mut readings = self.observe().await;
         let findings = self.cluster_round(&readings).await;
-        let (settings, samples) = (&self.config.settings, self.records.samples.as_ref());
+        let settings = &self.config.settings;
+        let samples = self.records.samples.as_ref();
         self.inputs.complete(&mut readings, &self.process.layout, settings, samples);
         self.commands.account.fill_in(&mut readings);
         if let Some(saves) = &mut self.saves {
@@ -267,7 +270,8 @@ impl Agent {
 
     async fn observe(&mut self) -> Readings {
         self.inputs.observer.also_read(self.learning.learned.possibly_reduced());
-        let (settings, activity) = (&self.config.settings, &mut self.changes.activity);
+        let settings = &self.config.settings;
+        let activity = &mut self.changes.activity;
         let readings = self.inputs.read(settings, activity).await;
         let observer = &mut self.inputs.observer;
         let advance = observer.take_clock_advance();
@@ -309,7 +313,7 @@ impl Agent {
     }
 
     fn own_report(&self) -> AgentReport {
-        let mut report = (self.inputs).own_report(&self.process, &self.config, self.state());
+        let mut report = self.inputs.own_report(&self.process, &self.config, self.state());
         report.offer.clone_from(&self.failover.offer);
         report
     }
@@ -320,7 +324,8 @@ impl Agent {
             self.share_holds(held.change.vm);
         }
         self.services.note_pve_silence(&mut self.records);
-        let (settings, guests) = (&self.config.settings, &self.inputs.observer);
+        let settings = &self.config.settings;
+        let guests = &self.inputs.observer;
         let managed = of_managed(snapshot, plan);
         self.records.record_decision(&managed, plan, settings, guests);
         if !self.process.writes() {
@@ -363,7 +368,8 @@ impl Agent {
     }
 
     fn state_after(&self, snapshot: &Snapshot, plan: &Plan) -> State {
-        let (records, slots) = (&self.records, self.changes.executor.slots_in_use());
+        let records = &self.records;
+        let slots = self.changes.executor.slots_in_use();
         let figures = records.figures(snapshot, slots, self.inputs.silent());
         State {
             failover: self.failover.answer.clone(),
@@ -427,7 +433,8 @@ impl Agent {
         self.changes.end(&done);
         self.drop_readings(vm);
         if done.outcome.moved() {
-            let (done, learned) = (done.clone(), self.learning.packed(vm));
+            let done = done.clone();
+            let learned = self.learning.packed(vm);
             self.inputs.cluster.queue_change(AppliedChange { done, learned });
         } else if let Outcome::Undone(_) = done.outcome {
             self.share_holds(vm);

@@ -96,8 +96,9 @@ impl Changes {
 
     fn set_live(&mut self, change: Change, live: LiveSize) {
         self.activity.begin_change(&change);
-        (self.begun.entry(change.vm)).or_insert((Instant::now(), Duration::ZERO));
-        let (executor, reports) = (self.executor.clone(), self.reports.0.clone());
+        self.begun.entry(change.vm).or_insert((Instant::now(), Duration::ZERO));
+        let executor = self.executor.clone();
+        let reports = self.reports.0.clone();
         tokio::spawn(async move { executor.set_live(change, live, reports).await });
     }
 
@@ -110,7 +111,8 @@ impl Changes {
         let unplug = changes.iter().map(unplug_time).sum();
         self.begun.insert(first.vm, (Instant::now(), unplug));
         let tags = guests.vm_ref(first.vm).tags;
-        let (executor, reports) = (self.executor.clone(), self.reports.0.clone());
+        let executor = self.executor.clone();
+        let reports = self.reports.0.clone();
         tokio::spawn(async move { executor.carry_out(slot, changes, &tags, reports).await });
     }
 

@@ -172,7 +172,8 @@ impl ClusterWorker {
         self.vms = readings.presence();
 
         // A worker that is still in an earlier round starts no new one, so the notes stay queued.
-        let (mut notes, mut new_holds) = (Vec::new(), BTreeMap::new());
+        let mut notes = Vec::new();
+        let mut new_holds = BTreeMap::new();
         if self.job.is_idle() {
             new_holds = std::mem::take(&mut self.new_holds);
             notes = take_free(&mut self.notes, busy);
@@ -246,7 +247,7 @@ impl ClusterWorker {
         self.silent = true;
         let findings = ClusterFindings {
             silent: Some(silent),
-            pause: (self.pause.clone()).or(self.known.pause.clone().filter(|it| it.cluster)),
+            pause: self.pause.clone().or(self.known.pause.clone().filter(|it| it.cluster)),
             configured: self.known.configured.clone(),
             before_prepare: self.known.before_prepare.clone(),
             agent_values: self.known.agent_values.clone(),

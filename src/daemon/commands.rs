@@ -98,7 +98,8 @@ impl Daemon for Agent {
     }
 
     fn activate_configuration(&mut self, read: Reread) -> Result<String, String> {
-        let (config, executor) = (&mut self.config, &mut self.changes.executor);
+        let config = &mut self.config;
+        let executor = &mut self.changes.executor;
         let before = config.digest.clone();
         let result = config.activate(read).map(|()| config.origin());
         if config.digest != before || config.hold.is_some() {

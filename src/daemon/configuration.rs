@@ -111,7 +111,8 @@ impl Configuration {
     /// Returns a function that reads the node's own file again and combines it with the known settings of the cluster.
     /// The function blocks while the disk does not respond.
     pub(super) fn reread_task(&self) -> impl FnOnce() -> Reread + Send + 'static {
-        let (layout, known) = (self.layout.clone(), self.known.clone());
+        let layout = self.layout.clone();
+        let known = self.known.clone();
         move || cluster::active_settings(&layout, &known).map_err(|error| error.to_string())
     }
 
@@ -162,7 +163,8 @@ impl Configuration {
 
     /// Stores the cluster's valid file on the node's own disk, for a start without /etc/pve.
     fn keep_known(&self) {
-        let (layout, known) = (self.layout.clone(), self.known.clone());
+        let layout = self.layout.clone();
+        let known = self.known.clone();
         spawn_blocking(move || {
             if let Err(e) = known.write_local_copy(&layout) {
                 let path = layout.last_good_config();

@@ -81,7 +81,8 @@ impl EventSinks {
     ) -> Result<(), DaemonError> {
         let context = NodeContext::new(node.clone(), layout.root());
         let place = layout.data_dir().join("spool");
-        let (settings, spool) = (settings.clone(), place.clone());
+        let settings = settings.clone();
+        let spool = place.clone();
         let start = move |_: &Layout| {
             // If the directory cannot be created, the notifier reports this at its first write.
             let _ = std::fs::create_dir_all(&spool);

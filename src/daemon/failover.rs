@@ -112,7 +112,7 @@ impl Tick<'_> {
     }
 
     fn running(&self) -> Vec<LocalGuest> {
-        let others = Vec::from_iter(self.observer.running_others().map(|(_, guest)| guest.id));
+        let others: Vec<_> = self.observer.running_others().map(|(_, guest)| guest.id).collect();
         let runs = |guest: &LocalGuest| match self.snapshot.vms.get(&guest.id) {
             Some(vm) => vm.power != Power::Stopped,
             None => others.contains(&guest.id),
@@ -124,7 +124,8 @@ impl Tick<'_> {
 impl FailoverWatch {
     /// Continues with the offer of the previous process, so that a restart neither changes the answer nor forgets a peak.
     pub(super) async fn resume(layout: &Layout, node: &NodeName) -> Self {
-        let (files, path) = (Mounted::new(layout.clone()), report_path(node));
+        let files = Mounted::new(layout.clone());
+        let path = report_path(node);
         let read = pools::FAILOVER.run(move || AgentReport::decode(files.read(&path).ok()??).ok());
         let Ok(Ok(Some(AgentReport { offer: Some(offer), written, .. }))) =
             tokio::time::timeout(RESUMES_WITHIN, read).await
@@ -168,17 +169,18 @@ impl FailoverWatch {
     }
 
     fn start_reading(&mut self, tick: &Tick<'_>, now: Instant) {
-        let (layout, node, running) =
-            (tick.layout.clone(), tick.snapshot.node.clone(), tick.running());
+        let layout = tick.layout.clone();
+        let node = tick.snapshot.node.clone();
+        let running = tick.running();
         // A guest that is missing from one reading keeps its peak.
         self.peaks.retain(|vm, (_, at)| {
             running.iter().any(|guest| guest.id == *vm)
                 || (now - *at < PEAK_EVERY && tick.observer.exists(*vm))
         });
         let is_due = |guest: &&LocalGuest| {
-            (self.peaks.get(&guest.id)).is_none_or(|(_, at)| now - *at >= PEAK_EVERY)
+            self.peaks.get(&guest.id).is_none_or(|(_, at)| now - *at >= PEAK_EVERY)
         };
-        let unread = Vec::from_iter(running.iter().filter(is_due).cloned());
+        let unread: Vec<_> = running.iter().filter(is_due).cloned().collect();
         let counted = self.counted.filter(|(_, at)| now - *at < VERSION_EVERY);
         self.reading.start(async move {
             let work = move || read(&layout, &node, &running, &unread, counted);
@@ -202,7 +204,7 @@ impl FailoverWatch {
             Ok(Some(reading)) => {
                 self.note_own_use(reading.own_use, snapshot.at);
                 self.counted = reading.counted;
-                (self.peaks).extend(reading.peaks.into_iter().map(|(vm, peak)| (vm, (peak, now))));
+                self.peaks.extend(reading.peaks.into_iter().map(|(vm, peak)| (vm, (peak, now))));
                 self.offered = None;
                 reading.cluster
             }
@@ -224,11 +226,12 @@ impl FailoverWatch {
         if snapshot.cluster.quorate.get() == Some(true) {
             self.warn(&findings, &snapshot.node, problems, now);
         }
-        (self.hookscripts, self.for_starts) = (findings.hookscripts, findings.for_starts);
+        self.hookscripts = findings.hookscripts;
+        self.for_starts = findings.for_starts;
         self.answer = Some(Arc::new(findings.answer));
         self.peaks_elsewhere.retain(|_, (_, at)| now - *at < WEEK);
         let peaks = findings.peaks_elsewhere.into_iter();
-        (self.peaks_elsewhere).extend(peaks.map(|(vm, peak)| (vm, (peak, now))));
+        self.peaks_elsewhere.extend(peaks.map(|(vm, peak)| (vm, (peak, now))));
     }
 
     fn warn(
@@ -325,14 +328,16 @@ impl FailoverWatch {
                 tick.settings,
             ));
         }
-        let (peak, config) = (peak?, guest.valid_config().ok()?);
+        let peak = peak?;
+        let config = guest.valid_config().ok()?;
         // Without an offer, no version suggests a command for the VM. A container counts with its peak in any case.
         let candidate = tick.observer.candidate(guest.id)?;
         if guest.kind == GuestKind::Qemu && tick.settings.exclusion(&candidate).is_some() {
             return None;
         }
         let own = tick.settings.after_opt_in(&candidate).ok();
-        let own = own.filter(|_| config.has_balloon() && config.pinned_because().is_none());
+        let own =
+            if config.has_balloon() && config.pinned_because().is_none() { own } else { None };
         Some(GuestOffer {
             vmid: guest.id,
             configured_size: None,
@@ -353,7 +358,8 @@ fn read(
     unread: &[LocalGuest],
     counted: Option<(Option<Counted>, Instant)>,
 ) -> Option<Reading> {
-    let (began, now) = (Instant::now(), clock::now());
+    let began = Instant::now();
+    let now = clock::now();
     let cluster = Cluster::read(layout, now).transpose()?.map(|cluster| {
         let others = cluster.facts.guests.iter().filter(|guest| guest.node != *node);
         Findings {

@@ -57,7 +57,8 @@ impl Inputs {
             let read = move |layout: &Layout| read_ledger(layout, &zone);
             ledger.update(from_disk(&layout.data_dir(), layout, read).await?);
         }
-        let (users, spent) = (Users::new(layout, node), RemoteBudgetUse::new(layout, node));
+        let users = Users::new(layout, node);
+        let spent = RemoteBudgetUse::new(layout, node);
         Ok(Self {
             tick_runtime,
             observer: Observer::new(layout.clone(), node.clone(), tagged_sizes),
@@ -146,9 +147,10 @@ impl Inputs {
         state: Option<&State>,
     ) -> AgentReport {
         let version = env!("CARGO_PKG_VERSION");
-        let (digest, rejected) = (config.digest.clone(), config.rejected.as_deref());
+        let digest = config.digest.clone();
+        let rejected = config.rejected.as_deref();
         let mut report = AgentReport::new(version, process.started, digest, rejected);
-        let settled = state.filter(|_| process.began.elapsed() >= SETTLED);
+        let settled = if process.began.elapsed() >= SETTLED { state } else { None };
         report.load = settled.map(cluster::load);
         report.spent.clone_from(&self.spent_here);
         report.selector = Some(Selector::of(&config.settings));

@@ -37,14 +37,15 @@ impl LineChecks {
         let mut configs = growing.filter_map(|it| Some((it.vm, guests.config(it.vm)?)));
         // After a backup, the file has its checked text again.
         let is_due = |(vm, config): &(VmId, &Arc<VmConfig>)| {
-            (self.checked.get(vm)).is_none_or(|last| last.as_ptr() != Arc::as_ptr(config))
+            self.checked.get(vm).is_none_or(|last| last.as_ptr() != Arc::as_ptr(config))
                 && config.lock.is_none()
                 && !activity.is_changing(*vm)
                 && !activity.is_reserved(*vm)
         };
         if let Some((vm, config)) = configs.find(is_due) {
             self.checked.insert(vm, Arc::downgrade(config));
-            let (executor, kind) = (executor.clone(), config.kind());
+            let executor = executor.clone();
+            let kind = config.kind();
             self.running.start(async move { executor.check_lines(kind, vm).await });
         }
     }

@@ -122,7 +122,8 @@ async fn request_over_tls(
 ) -> Result<(StatusCode, Bytes), String> {
     let connected = timeout(CONNECT_WITHIN, connection::open(place)).await;
     let silent = || {
-        let (address, seconds) = (&place.address, CONNECT_WITHIN.as_secs());
+        let address = &place.address;
+        let seconds = CONNECT_WITHIN.as_secs();
         format!("no connection to {address}:{WEB_PORT} within {seconds} s")
     };
     let stream = connected.map_err(|_| silent())??;

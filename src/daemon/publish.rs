@@ -73,7 +73,8 @@ impl StatePublisher {
             && let Some(place) = self.writer.as_ref().and_then(Writer::reserve)
         {
             place.send(Arc::clone(state));
-            (self.is_unwritten, self.written) = (false, Some(Instant::now()));
+            self.is_unwritten = false;
+            self.written = Some(Instant::now());
         }
     }
 
@@ -82,7 +83,7 @@ impl StatePublisher {
         // The readers of the API end when the old sender is dropped.
         self.feed = StateFeed::default();
         if let Some(writer) = self.writer.take() {
-            let last = self.state.clone().filter(|_| self.is_unwritten);
+            let last = if self.is_unwritten { self.state.clone() } else { None };
             // `status` names the age of an outdated file.
             let _ = writer.close(last, WRITE_WITHIN).await;
         }

@@ -253,7 +253,7 @@ impl Records {
         self.problems.note_container_kills(
             snapshot.at,
             read(&self.layout.container_groups()).unwrap_or_default(),
-            BTreeSet::from_iter(running).into_iter(),
+            running.collect::<BTreeSet<_>>().into_iter(),
             |vm| read(&self.layout.container_group(vm)),
             |vm| guests.vm_ref(vm),
         );
@@ -308,7 +308,8 @@ impl Records {
         done: &ChangeResult,
         backoff_until: Option<Moment>,
     ) {
-        let (vm, method) = (done.change.vm, done.change.method);
+        let vm = done.change.vm;
+        let method = done.change.method;
         if let Outcome::Refused(why) | Outcome::Unknown(why) = &done.outcome {
             self.failures.count(Boundary::Qm, &format!("{} {vm}: {why}", method.guest()));
         }
@@ -376,7 +377,9 @@ impl Records {
             for vm in &mut state.vms {
                 let is_starved = |resource: &Resource| {
                     starved.remove(&(vm.vmid, *resource))
-                        || (samples.lasting_pressure(vm.vmid, *resource).iter())
+                        || samples
+                            .lasting_pressure(vm.vmid, *resource)
+                            .iter()
                             .any(|pressure_event| pressure_event.kind.is_proof())
                 };
                 vm.starved = Resource::ALL.into_iter().filter(is_starved).collect();

@@ -54,8 +54,7 @@ impl Services {
             node: process.node.clone(),
             access,
             data: layout.data_dir(),
-            last_read: (records.samples.as_ref())
-                .map_or_else(LastRead::default, Recorder::last_read),
+            last_read: records.samples.as_ref().map_or_else(LastRead::default, Recorder::last_read),
             hooks: config.hooks(),
             peers: Arc::new(WebPeers::new(layout)),
             report: reports(layout),
@@ -77,7 +76,8 @@ impl Services {
     }
 
     pub(super) fn close(&mut self) {
-        (self.server, self.certificates) = (None, None);
+        self.server = None;
+        self.certificates = None;
     }
 
     /// Starts the export of the published state, if one is due.
@@ -92,7 +92,9 @@ impl Services {
     pub(super) fn note_pve_silence(&mut self, records: &mut Records) {
         if let Some(silence) = &mut self.pve_silence {
             let why = silence.borrow_and_update();
-            if let Some(failure) = why.as_ref().filter(|_| why.has_changed()) {
+            if why.has_changed()
+                && let Some(failure) = why.as_ref()
+            {
                 records.failures.count(Boundary::Pvedaemon, failure);
             }
             let why = why.as_deref().map(silent_pve_api);

@@ -105,7 +105,8 @@ impl LedgerSums {
         let began = self.began.get_or_insert_with(Instant::now);
         if self.reading.is_idle() && began.elapsed() >= READ_EVERY {
             *began = Instant::now();
-            let (layout, zone) = (layout.clone(), zone.clone());
+            let layout = layout.clone();
+            let zone = zone.clone();
             self.reading.start_blocking(move || read_ledger(&layout, &zone));
         }
     }

@@ -137,11 +137,12 @@ impl Store {
         // A restart ignores log lines older than the full file, so a clock that was set back needs a new full file.
         let clock_was_set_back = learned.decided() < self.all_decided;
         if self.all_written.elapsed() >= ALL_EVERY || clock_was_set_back {
-            (self.all_written, self.all_decided) = (Instant::now(), learned.decided());
+            self.all_written = Instant::now();
+            self.all_decided = learned.decided();
             self.changed.clear();
             return place.send(SaveTask::All(Box::new(learned.clone())));
         }
-        let is_due = (self.changes_written).is_none_or(|at| at.elapsed() >= CHANGES_EVERY);
+        let is_due = self.changes_written.is_none_or(|at| at.elapsed() >= CHANGES_EVERY);
         if !self.changed.is_empty() && is_due {
             self.changes_written = Some(Instant::now());
             let changed = std::mem::take(&mut self.changed).into_iter();

@@ -187,7 +187,8 @@ impl Worker {
             if !is_whole && Instant::now() < self.patient_until {
                 return Ok(());
             }
-            let (node, began) = (&self.node, self.began);
+            let node = &self.node;
+            let began = self.began;
             // The history does not get the event: users read it who may not see every guest.
             let queue = |week| {
                 let event = weekly_event(node, week);

@@ -40,7 +40,9 @@ pub(crate) fn holds(state: &State, now: Moment) -> Vec<Finding> {
         lines.push(Finding::new(Subject::Pause, line.trim_end_matches([':', ' '])));
     }
     for release in &state.releases {
-        let (vm, by, why) = (release.vmid, &release.by, &release.why);
+        let vm = release.vmid;
+        let by = &release.by;
+        let why = &release.why;
         let kind = release.kind;
         lines.push(Finding::new(Subject::guest(vm), format!(
             "{kind} {vm} is being released by {by}; not finished yet: {why}; `vm-autoscale release {vm} --cancel` \
@@ -57,9 +59,10 @@ fn starved(state: &State, concerns: impl Fn(VmId) -> bool) -> Vec<Finding> {
         own.any(|it| Problem::from(it.what.clone()).resource() == Some(resource))
     };
     let finding = |vm: &VmState| {
-        let (kind, id) = (vm.kind, vm.vmid);
+        let kind = vm.kind;
+        let id = vm.vmid;
         let unreported = vm.starved.iter().filter(|it| !has_problem(id, **it));
-        let unreported = Vec::from_iter(unreported.map(Resource::to_string)).join(" and ");
+        let unreported = unreported.map(Resource::to_string).collect::<Vec<_>>().join(" and ");
         let text = format!(
             "{kind} {id} is starved of {unreported}: `vm-autoscale report {id}` shows why, and what helps"
         );

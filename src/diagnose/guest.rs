@@ -112,9 +112,8 @@ pub(crate) async fn guest_ranges(
     state: Option<&State>,
     vm: VmId,
 ) -> Vec<ScalingRange> {
-    let (Ok(node), Ok(datacenter)) =
-        (vm_autoscale_pve::node_name(layout), vm_autoscale_report::read_datacenter(layout, &[vm]))
-    else {
+    let Ok(node) = vm_autoscale_pve::node_name(layout) else { return Vec::new() };
+    let Ok(datacenter) = vm_autoscale_report::read_datacenter(layout, &[vm]) else {
         return Vec::new();
     };
     Examination::new(layout, &node, settings, &datacenter, state).examine(vm).await.ranges
@@ -312,7 +311,7 @@ pub(super) fn pending_warning(vm: VmId, kind: GuestKind, options: &[String]) -> 
 /// The warning about a guest that waits for a power cycle.
 fn power_cycle(found: &Inspection, ranges: &[ScalingRange]) -> Option<String> {
     let waiting = ranges.iter().filter(|it| it.needs_attention && it.waits_for_power_cycle());
-    match Vec::from_iter(waiting)[..] {
+    match waiting.collect::<Vec<_>>()[..] {
         [cpu, memory] => Some(ScalingRange::joined(memory, cpu)),
         [range] => Some(range.text.clone()),
         _ if found.pending.is_empty() => None,
@@ -364,7 +363,10 @@ fn warnings(
     // Without a configured balloon, the method already names the obstacle.
     let has_statistics = (found.config.container.is_some() || found.config.has_balloon())
         && (!may_be_silent || scaling.demands(Resource::Memory) && !found.is_windows_booting());
-    if let (Err(why), true) = (&found.need, found.running && has_statistics) {
+    if let Err(why) = &found.need
+        && found.running
+        && has_statistics
+    {
         all.push(format!("{why}: the {}'s memory cannot be measured", found.kind.noun()));
     }
     all

@@ -31,15 +31,15 @@ pub(super) async fn add(
     let mut notes = Vec::new();
     let files = Mounted::new(layout.clone()).for_one_pass();
     // The checks of the node report the faults of these files.
-    let (Ok(list), Ok(sources)) = (VmList::read(layout), Sources::read(&files)) else {
-        return notes;
-    };
+    let Ok(list) = VmList::read(layout) else { return notes };
+    let Ok(sources) = Sources::read(&files) else { return notes };
     let own = list.valid_guests().filter(|(_, guest)| guest.node == *node);
     for (vm, _) in own.filter(|(vm, _)| only.is_none_or(|only| only == *vm)) {
         let Some(text) = pmxcfs::read_vm_config(layout, node, vm).ok().flatten() else {
             continue;
         };
-        let (config, is_managed) = (VmConfig::parse(&text), managed.contains(&vm));
+        let config = VmConfig::parse(&text);
+        let is_managed = managed.contains(&vm);
         let runs = is_running(layout, vm, config.kind()).await;
         let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
         if !is_managed && let Some(why) = tag_without_profile(settings, &config.tags) {
@@ -92,7 +92,8 @@ pub(super) async fn add(
 
 /// The warning about a balloon that has outlived the management of its VM, for example in a snapshot with RAM.
 async fn leftover_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<String> {
-    let (has, size) = (reduced_balloon(layout, vm, config).await?, config.memory_given());
+    let has = reduced_balloon(layout, vm, config).await?;
+    let size = config.memory_given();
     Some(format!(
         "is not managed, but its balloon leaves it only {has} of its {size}: `vm-autoscale release {vm}`"
     ))
@@ -119,7 +120,8 @@ impl Guest<'_> {
         notes: &mut Vec<Finding>,
     ) -> VmFindings {
         let Self { vm, text, config, is_managed, runs } = self;
-        let (mut faults, mut attention) = (Vec::new(), Vec::new());
+        let mut faults = Vec::new();
+        let mut attention = Vec::new();
         match VmFacts::find(files, node, vm, text) {
             // The configured options are known.
             Ok(Some(mut facts)) => {

@@ -41,12 +41,11 @@ pub(crate) async fn exceeded_maximums<N>(
     loaded: &ValidConfig<N>,
     state: Option<State>,
 ) -> Vec<Fault> {
-    let (Ok(node), Ok(list)) = (vm_autoscale_pve::node_name(layout), VmList::read(layout)) else {
-        return Vec::new();
-    };
+    let Ok(node) = vm_autoscale_pve::node_name(layout) else { return Vec::new() };
+    let Ok(list) = VmList::read(layout) else { return Vec::new() };
     let now = clock::now();
     let own = list.valid_guests().filter(|(_, guest)| guest.node == node);
-    let own = Vec::from_iter(own.map(|(vm, _)| vm));
+    let own: Vec<_> = own.map(|(vm, _)| vm).collect();
     // Without these data, VMs that a pool or a registered tag selects are not compared.
     let datacenter = vm_autoscale_report::read_datacenter(layout, &own).unwrap_or_default();
     let limited = own.into_iter().filter_map(|vm| {
@@ -91,7 +90,8 @@ fn maximums(
     ];
     let scheduled = provenance.vm(vm, Some(&own.profile), now);
     for scheduled in scheduled.map(|vm| vm.windows).unwrap_or_default() {
-        let (sets, from) = (scheduled.window.sets, Some(scheduled.from));
+        let sets = scheduled.window.sets;
+        let from = Some(scheduled.from);
         maximums.push((sets.cpu_max.map(Amount::Cpu), from.clone()));
         maximums.push((sets.memory_max.map(Amount::Memory), from));
     }
@@ -119,7 +119,7 @@ pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> N
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let guests = pvesh.cluster_resources().await.unwrap_or_default();
     let running = guests.iter().filter(|guest| guest.status == "running");
-    let running = BTreeMap::from_iter(running.map(|guest| (guest.vmid, guest)));
+    let running: BTreeMap<_, _> = running.map(|guest| (guest.vmid, guest)).collect();
     let places = vm_autoscale_pve::StartNodes::read(layout, false);
     let measure = async |vm: VmId| {
         let cores = running.get(&vm).and_then(|guest| guest.cpu_used());
@@ -143,7 +143,7 @@ impl VmWithMaximum {
             let Origin::File { path, place } = from else {
                 return None;
             };
-            if let (Resource::Memory, Some(limit)) = (resource, self.ambiguous) {
+            if let Resource::Memory = resource && let Some(limit) = self.ambiguous {
                 let message = format!("VM {} ({}) keeps its memory: {}", self.vm, self.name, limit.sentence(resource));
                 return Some(Fault::new(*place, path, message, None));
             }

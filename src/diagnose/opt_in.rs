@@ -31,7 +31,8 @@ pub(super) fn tag_opt_in_hint(
     if open.is_empty() {
         return Ok(None);
     }
-    let (all, register) = (open.join(", "), datacenter.register(&open));
+    let all = open.join(", ");
+    let register = datacenter.register(&open);
     match settings.select.trust_tags {
         TrustTags::Any => Ok(Some(format!(
             "users with the right to edit a VM's options can opt the VM in with these tags: {all}; to reserve these tags for \

@@ -70,7 +70,7 @@ impl DoctorReport {
             settings.map_err(|e| unread.extend(e.to_string().lines().map(str::to_owned)));
         let list = VmList::read(layout).ok();
         let guests = list.iter().flat_map(VmList::valid_guests);
-        let own = Vec::from_iter(guests.filter(|(_, it)| it.node == *node).map(|(vm, _)| vm));
+        let own: Vec<_> = guests.filter(|(_, it)| it.node == *node).map(|(vm, _)| vm).collect();
         let datacenter = vm_autoscale_report::read_datacenter(layout, &own)
             .map_err(|e| unread.push(e.to_string()));
         let datacenter = datacenter.unwrap_or_default();
@@ -105,8 +105,11 @@ impl DoctorReport {
             checks.extend(check_node(layout, node, &vms).await);
             attention.extend(overcommit.into_iter().flatten());
             attention.extend(crate::self_test::leftover_warnings(layout, node));
-            let hibernation = hibernation_warning(layout)
-                .filter(|_| own.iter().any(|vm| has_pending_options(layout, node, *vm)));
+            let hibernation = if own.iter().any(|vm| has_pending_options(layout, node, *vm)) {
+                hibernation_warning(layout)
+            } else {
+                None
+            };
             attention.extend(hibernation.map(|text| Finding::new(Subject::Node, text)));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
@@ -158,7 +161,7 @@ fn selected_only_here(
 ) -> Option<Finding> {
     let read =
         |vm: &VmId| Some((*vm, VmConfig::parse(&pmxcfs::read_vm_config(layout, node, *vm).ok()??)));
-    let configs = Vec::from_iter(vms.iter().filter_map(read));
+    let configs: Vec<_> = vms.iter().filter_map(read).collect();
     let guests = configs.iter().map(|(vm, config)| (*vm, config));
     let warning =
         SelectionDifferences::find::<notify::Settings>(layout, settings, guests)?.warning()?;

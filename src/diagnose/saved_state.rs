@@ -6,7 +6,8 @@ use vm_autoscale_pve::qmp::{self, SaveStatus};
 
 /// The warning about the VM that was `found`.
 pub(super) async fn warning(layout: &Layout, found: &Inspection) -> Option<String> {
-    let (vm, config) = (found.vmid, &found.config);
+    let vm = found.vmid;
+    let config = &found.config;
     let has_failed = found.running
         && config.virtio_mem.is_some()
         && qmp::save_status(&layout.qmp_socket(vm)).await == Ok(SaveStatus::Failed);

@@ -20,7 +20,8 @@ pub(crate) struct TaggedGuest {
 impl TaggedGuest {
     /// Reads `vm`, which can be on any node of the cluster.
     pub(crate) fn read(layout: &Layout, settings: &Settings, vm: VmId) -> Option<Self> {
-        let (list, datacenter) = (VmList::read(layout).ok()?, Datacenter::read(layout).ok()?);
+        let list = VmList::read(layout).ok()?;
+        let datacenter = Datacenter::read(layout).ok()?;
         let text = pmxcfs::read_vm_config(layout, &list.get(vm)?.node, vm).ok()??;
         let config = VmConfig::parse(&text);
         let candidate = datacenter.candidate(vm, &config);

@@ -54,9 +54,8 @@ fn describe(
     guests: impl FnOnce(&Datacenter) -> Vec<VmId>,
     line: impl Fn(&Candidate<'_>) -> Option<String>,
 ) -> Vec<(VmId, NodeName, String)> {
-    let (Ok(list), Ok(datacenter)) = (VmList::read(layout), Datacenter::read(layout)) else {
-        return Vec::new();
-    };
+    let Ok(list) = VmList::read(layout) else { return Vec::new() };
+    let Ok(datacenter) = Datacenter::read(layout) else { return Vec::new() };
     let described = guests(&datacenter).into_iter().filter_map(|vm| {
         let node = &list.get(vm)?.node;
         let config = VmConfig::parse(&pmxcfs::read_vm_config(layout, node, vm).ok()??);

@@ -27,7 +27,8 @@ pub(crate) struct Peak {
 /// The memory that the node uses beside its guests, without the caches that it can drop. The guests are found by their
 /// control groups, because one that starts or migrates to this node is not yet among the `running` ones. Blocks.
 pub(crate) fn own_use(layout: &Layout, running: &[LocalGuest]) -> Option<Mib> {
-    let (memory, unknown) = (NodeMemory::read(&layout.proc()).ok()?, VmConfig::parse(""));
+    let memory = NodeMemory::read(&layout.proc()).ok()?;
+    let unknown = VmConfig::parse("");
     let of_vm = |id: VmId| {
         let guest = running.iter().find(|it| it.id == id);
         let config = guest.and_then(|it| it.config.as_deref().ok()).unwrap_or(&unknown);
@@ -57,7 +58,7 @@ pub(crate) fn peak(layout: &Layout, guest: &LocalGuest, now: Moment) -> Option<P
     // A guest under memory pressure needed more than it had. Page cache can be reclaimed.
     let [_, pressure_events] = reader.pressure_events(guest.id, now - RECORDED, now).ok()?;
     let under_pressure = pressure_events.iter().filter(|it| it.kind != PressureKind::CacheMisses);
-    let needs = (spans.iter().map(|span| span.peak)).chain(under_pressure.map(|event| event.size));
+    let needs = spans.iter().map(|span| span.peak).chain(under_pressure.map(|event| event.size));
     Some(Peak {
         need: needs.map(Mib::from_f64).max().unwrap_or_default(),
         is_proven: spans.iter().map(|span| span.length).sum::<Duration>() >= WEEK,

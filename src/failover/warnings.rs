@@ -77,12 +77,14 @@ impl Warnings {
         let has_offline = !self.open.is_empty();
         for risk in FailoverRisk::ALL {
             let problem = Problem::Failover(risk);
-            let kept = before.remove(&problem).filter(|_| is_reported(&problem));
+            let kept = if is_reported(&problem) { before.remove(&problem) } else { None };
             let is_unknown = answer.nodes.iter().any(|it| it.ha.has_risk(risk).is_none());
             let warning = if is_quiet || (has_offline && risk == FailoverRisk::Quorum) {
                 kept
+            } else if is_unknown {
+                answer.warning(risk).or(kept)
             } else {
-                answer.warning(risk).or(kept.filter(|_| is_unknown))
+                answer.warning(risk)
             };
             self.open.extend(warning.map(|why| (problem, why)));
         }

@@ -71,7 +71,7 @@ fn set_up() -> Result<()> {
     for (kind, path) in [("proc", "/proc"), ("sysfs", "/sys")] {
         mount(Some(kind), path, Some(kind), MsFlags::empty(), None::<&str>).context(path)?;
     }
-    let mut modules = Vec::from_iter(fs::read_dir(MODULES)?.flatten().map(|entry| entry.path()));
+    let mut modules: Vec<_> = fs::read_dir(MODULES)?.flatten().map(|entry| entry.path()).collect();
     modules.sort();
     for module in modules {
         let flags = if module.extension() == Some("ko".as_ref()) {
@@ -90,7 +90,7 @@ fn set_up() -> Result<()> {
 fn touch_memory() -> Result<Vec<Vec<u8>>> {
     let available = NodeMemory::read(Path::new("/proc"))?.available;
     let count = available.0.saturating_sub(32) * 4;
-    let mut blocks = Vec::from_iter((0..count).map(|_| black_box(vec![1; 255 << 10])));
+    let mut blocks: Vec<_> = (0..count).map(|_| black_box(vec![1; 255 << 10])).collect();
     for block in &mut blocks {
         block.truncate(1);
         block.shrink_to_fit();

@@ -72,7 +72,10 @@ pub(super) fn memory_modules(dependencies: &str) -> Vec<&str> {
 pub(super) fn append(archive: &mut Vec<u8>, path: &str, mode: usize, content: &[u8]) {
     let name = path.trim_start_matches('/');
     let mut numbers = [0; 13];
-    (numbers[1], numbers[4], numbers[6], numbers[11]) = (mode, 1, content.len(), name.len() + 1);
+    numbers[1] = mode;
+    numbers[4] = 1;
+    numbers[6] = content.len();
+    numbers[11] = name.len() + 1;
     let numbers = numbers.map(|number| format!("{number:08x}")).concat();
     for part in [format!("070701{numbers}{name}\0").as_bytes(), content] {
         archive.extend_from_slice(part);

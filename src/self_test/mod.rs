@@ -146,7 +146,8 @@ impl SelfTest<'_> {
     /// Notes the versions, and returns the file of the running kernel.
     async fn read_node(&mut self) -> Result<PathBuf> {
         let release = read_text(&self.layout.proc().join("sys/kernel/osrelease"))?;
-        let (root, release) = (self.layout.root(), release.trim());
+        let root = self.layout.root();
+        let release = release.trim();
         let kernel = root.join(format!("boot/vmlinuz-{release}"));
         ensure!(
             kernel.exists(),
@@ -182,7 +183,9 @@ impl SelfTest<'_> {
         self.report.qemu = qmp::query_version(&self.layout.qmp_socket(vm)).await.ok();
         let booted = booted?;
         self.end(StepResult::Pass, describe(booted));
-        let (mut reduced, mut plugged, mut grown) = (booted, booted, booted);
+        let mut reduced = booted;
+        let mut plugged = booted;
+        let mut grown = booted;
         plugged.memory = booted.memory + PLUGGED;
         reduced.memory = booted.memory.saturating_sub(RECLAIMED);
         grown.cpus += 1;
@@ -255,13 +258,15 @@ impl SelfTest<'_> {
     ) -> Result<(GuestState, Duration)> {
         let qm = Qm::new(self.layout, CommandLimits::default());
         let executor = Executor::new(self.layout.clone(), self.node.clone(), qm.clone());
-        let (name, reason) = (Default::default(), Reason::Fits);
+        let name = Default::default();
+        let reason = Reason::Fits;
         let change = Change { vm, name, method, from, to, reason };
         let began = Instant::now();
         let outcome = executor.change_unrecorded(&qm, &change).await;
         ensure!(outcome.is_on_course(), "{outcome}");
         let seen = self.await_guest(vm, FOLLOWS_WITHIN, |state| state.is_about(expected));
-        let (seen, took) = (seen.await?, began.elapsed());
+        let seen = seen.await?;
+        let took = began.elapsed();
         let message = format!("{} after {:.1} s", describe(seen), took.as_secs_f64());
         self.end(StepResult::Pass, message);
         Ok((seen, took))
@@ -279,7 +284,8 @@ impl SelfTest<'_> {
         let console = UnixStream::connect(socket).await;
         let console = console.context("cannot open the VM's serial console")?;
         let mut lines = BufReader::new(console).split(b'\n');
-        let (began, mut last) = (Instant::now(), "the guest printed nothing".to_owned());
+        let began = Instant::now();
+        let mut last = "the guest printed nothing".to_owned();
         while began.elapsed() < limit {
             self.check_interruption()?;
             let Ok(line) = timeout(guest::REPORTS_EVERY, lines.next_segment()).await else {
@@ -316,7 +322,8 @@ impl SelfTest<'_> {
     /// Gives the last step its result.
     fn end(&mut self, result: StepResult, message: String) {
         if let Some(step) = self.report.steps.last_mut() {
-            (step.result, step.message) = (result, without_name(&message, self.node));
+            step.result = result;
+            step.message = without_name(&message, self.node);
         }
     }
 }

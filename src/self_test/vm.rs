@@ -112,7 +112,10 @@ pub(crate) fn leftover_warnings(layout: &Layout, node: &NodeName) -> Vec<Finding
     ] {
         // Other checks report the files that cannot be read.
         let vms = find(layout, node, origin).unwrap_or_default();
-        for vm in vms.into_iter().filter(|_| !runs()) {
+        if vms.is_empty() || runs() {
+            continue;
+        }
+        for vm in vms {
             let text = format!(
                 "VM {vm} is left over from a self-test{advice} `qm stop {vm} && qm destroy {vm}`"
             );
@@ -131,7 +134,8 @@ pub(super) struct TestVms<'a> {
 
 impl<'a> TestVms<'a> {
     pub(super) fn lock(layout: &'a Layout, node: &'a NodeName) -> Result<Self> {
-        let (path, mut options) = (lock_path(layout), File::options());
+        let path = lock_path(layout);
+        let mut options = File::options();
         options.read(true).append(true).create(true).mode(0o600);
         let directory = DirBuilder::new().recursive(true).mode(0o700).create(layout.run_dir());
         let lock = directory.and_then(|()| options.open(&path));
@@ -151,7 +155,8 @@ impl<'a> TestVms<'a> {
 
     /// Each node searches from another number, so that all nodes of a cluster can run the test at once.
     pub(super) fn free_vmid(&self) -> Result<VmId> {
-        let (guests, members) = (VmList::read(self.layout)?, Members::read(self.layout)?);
+        let guests = VmList::read(self.layout)?;
+        let members = Members::read(self.layout)?;
         let position = members.nodes.keys().position(|node| node == self.node);
         let vmids = vmids(self.layout)?;
         let numbers = vmids.clone().rev().skip(10 * position.unwrap_or(0));
@@ -176,7 +181,8 @@ impl<'a> TestVms<'a> {
         // The excluding tag alone does not take a guest with limits out of `select.vms`.
         mark_released(&Mounted::new(self.layout.clone()), vm, true)?;
         let append = format!("rdinit={}{}{}", guest::INIT, proof(vm), guest::KERNEL_OPTIONS);
-        let (kernel, initramfs) = (kernel.display(), initramfs.display());
+        let kernel = kernel.display();
+        let initramfs = initramfs.display();
         let device = Device::for_growth(
             &VmConfig::parse(&format!("memory: {}", MEMORY.0)),
             super::PLUGGED,
@@ -184,7 +190,8 @@ impl<'a> TestVms<'a> {
         );
         let device = device.map_err(|why| anyhow!("{why}"))?;
         let args = format!("{device} -kernel '{kernel}' -initrd '{initramfs}' -append '{append}'");
-        let (memory, kvm) = (MEMORY.0.to_string(), if kvm { "1" } else { "0" });
+        let memory = MEMORY.0.to_string();
+        let kvm = if kvm { "1" } else { "0" };
         let computed = [("kvm", kvm), ("memory", &memory), ("args", &args)];
         self.qm("create", vm, &[&OPTIONS[..], &computed].concat()).await
     }
@@ -222,13 +229,14 @@ impl<'a> TestVms<'a> {
 
     pub(super) async fn qm(&self, verb: &str, vm: VmId, options: &[(&str, &str)]) -> Result<()> {
         let words = options.iter().map(|(key, value)| format!("--{key}={value}"));
-        self.run(verb, vm, &Vec::from_iter(words)).await
+        self.run(verb, vm, &words.collect::<Vec<_>>()).await
     }
 
     /// The command shares the lock, so no other self-test begins while the `qm` of a killed one is at work.
     async fn run(&self, verb: &str, vm: VmId, words: &[String]) -> Result<()> {
         let args = [&[verb.to_owned(), vm.to_string()], words].concat();
-        let (qm, limit) = (self.layout.qm(), CommandLimits::default().change);
+        let qm = self.layout.qm();
+        let limit = CommandLimits::default().change;
         let done =
             command::run_holding(&qm, &args, self.lock.try_clone(), limit, std::future::pending());
         error::check(done.await)

@@ -302,7 +302,9 @@ impl Executor {
     }
 
     async fn authorize(&self, vm: VmId, in_pause: bool) -> Result<Authorization, OutcomeCause> {
-        let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
+        let files = self.files.clone();
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         blocking(move || {
             let _lock = files.lock_shared_data();
             if in_pause {
@@ -328,7 +330,8 @@ impl Executor {
 
     /// Whether `vm` is on this node.
     pub async fn is_here(&self, vm: VmId) -> Result<bool, OutcomeCause> {
-        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         blocking(move || {
             let text =
                 pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
@@ -339,7 +342,8 @@ impl Executor {
 
     /// The present configuration of the VM, if the VM is on this node and the cluster has quorum.
     pub async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
-        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         blocking(move || {
             if !pmxcfs::quorate(&layout).map_err(OutcomeCause::from_error)? {
                 return Err(OutcomeCause::NoQuorum);
@@ -370,11 +374,13 @@ async fn read_until_target(actuator: &impl Actuator, change: &Change) -> (Readin
     let settle_time = actuator.settle_time(change.method);
     let deadline = Instant::now() + settle_time;
     let distance = |at: Amount| (change.to.value() - at.value()).abs();
-    let (mut closest, mut came_closer) = (distance(change.from), None);
+    let mut closest = distance(change.from);
+    let mut came_closer = None;
     loop {
         let read_back = actuator.read(change.vm, change.method).await;
         if let Some(left) = read_back.get().map(distance).filter(|left| *left < closest) {
-            (closest, came_closer) = (left, Some(Instant::now()));
+            closest = left;
+            came_closer = Some(Instant::now());
         }
         if methods::is_at_target(change, &read_back) || Instant::now() >= deadline {
             let is_moving = came_closer.is_some_and(|at| at.elapsed() < settle_time / 3);

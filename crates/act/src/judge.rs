@@ -70,7 +70,8 @@ pub(super) fn judge(
     };
 
     // `moved` is the progress towards the target, and is positive for both a scale-up and a shrink.
-    let (from, to) = (change.from.value(), change.to.value());
+    let from = change.from.value();
+    let to = change.to.value();
     let moved = (value - from) * (to - from).signum();
     let tolerance = tolerance(change);
     let full_distance = (to - from).abs() - tolerance;
@@ -130,7 +131,8 @@ pub(super) fn check_direction(
     let Some(&position) = read_back.value() else {
         return Ok(());
     };
-    let (from, to) = (change.from.value(), change.to.value());
+    let from = change.from.value();
+    let to = change.to.value();
     let is_beyond = (position.value() - to) * (to - from).signum() > tolerance(change);
     // The check of the guest needs the exact size of the new DIMMs.
     let has_other_dimms = change.method == Method::Dimm && position != change.from;

@@ -185,7 +185,7 @@ impl Lxc {
         };
         let lower = |size: &Mib| Some(Mib((size.as_f64() * (1.0 - SHRINK_FRACTION)) as u64));
         let steps = std::iter::successors(lower(&filled), lower).take_while(|size| *size > to);
-        self.shrink(vm, has, &Vec::from_iter(steps), to, to, UsedCache::Stays).await
+        self.shrink(vm, has, &steps.collect::<Vec<_>>(), to, to, UsedCache::Stays).await
     }
 
     /// Shrinks the soft limit, by way of the sizes `through`, and then runs `pct`. Reverts both at the first sign of harm.

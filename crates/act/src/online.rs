@@ -83,7 +83,7 @@ impl Onliner {
             ];
             // It takes a while until a vCPU that an admin has plugged counts as offline.
             // A reading counts only when a visit can follow it, so that no plug is missed.
-            let vcpus = vm.cpu.vcpus.get().filter(|_| is_free && !vm.cpu.is_booting);
+            let vcpus = if is_free && !vm.cpu.is_booting { vm.cpu.vcpus.get() } else { None };
             let earlier = vcpus.and_then(|vcpus| visits.vcpus.replace(vcpus));
             if let Some(earlier) = earlier
                 && vcpus > Some(earlier)
@@ -113,8 +113,9 @@ impl Onliner {
         {
             visits.vcpus = None;
             let steps = AFTER_PLUG.map(|pause| (pause, plugged));
-            let (onliner, vm, boots) =
-                (self.clone(), change.vm, change.reason == Reason::JustStarted);
+            let onliner = self.clone();
+            let vm = change.vm;
+            let boots = change.reason == Reason::JustStarted;
             tokio::spawn(async move {
                 if boots {
                     onliner.await_guest_agent(vm, plugged).await;

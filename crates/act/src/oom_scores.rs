@@ -37,7 +37,9 @@ struct Score {
 impl Executor {
     /// Gives the guests the OOM scores of `plan`. Does not wait. A guest that has opted out stays grown, as it keeps its size.
     pub fn keep_oom_scores(&self, snapshot: &Snapshot, plan: &Plan) {
-        let is_safe = (plan.account.as_ref())
+        let is_safe = plan
+            .account
+            .as_ref()
             .is_ok_and(|account| is_far_from_full(account, snapshot.host.memory_total));
         for (vm, kind) in self.oom_scores.due(snapshot, plan, is_safe) {
             let executor = self.clone();
@@ -48,7 +50,7 @@ impl Executor {
     /// Whether the scores must change before the agent stops.
     pub fn has_grown_container(&self) -> bool {
         let scores = lock(&self.oom_scores.0);
-        (scores.values()).any(|score| score.kind == GuestKind::Lxc && score.is_grown)
+        scores.values().any(|score| score.kind == GuestKind::Lxc && score.is_grown)
     }
 
     /// Writes the scores for the time after the agent's stop, in which nobody notices that the node fills.
@@ -64,7 +66,8 @@ impl Executor {
     }
 
     async fn write_oom_score(&self, kind: GuestKind, vm: VmId) {
-        let (layout, scores) = (self.layout.clone(), self.oom_scores.clone());
+        let layout = self.layout.clone();
+        let scores = self.oom_scores.clone();
         let write = move || {
             // A later plan can have asked for another score meanwhile.
             let is_raised = lock(&scores.0).get(&vm).is_some_and(|it| it.is_raised);

@@ -32,7 +32,8 @@ const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
 impl Executor {
     /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
     pub(super) async fn revert(&self, change: &Change, outcome: &mut Outcome) {
-        let (kind, vm) = (change.method.guest(), change.vm);
+        let kind = change.method.guest();
+        let vm = change.vm;
         let option = methods::size_option(change.method);
         let ready = async { Ok((self.slots.next_slot().await?, self.config(vm).await?)) };
         let reverted = match ready.await {
@@ -87,7 +88,8 @@ impl Executor {
 
     /// The configuration of `vm`, and its options whose pending values are the agent's.
     async fn left_pending(&self, vm: VmId) -> Result<(VmConfig, Vec<SizeOption>), OutcomeCause> {
-        let (files, node) = (self.files.clone(), self.node.clone());
+        let files = self.files.clone();
+        let node = self.node.clone();
         let read = blocking(move || {
             let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
             let facts = VmFacts::read(&files, vm).map_err(OutcomeCause::from_error)?;
@@ -223,7 +225,8 @@ impl Executor {
             let config = self.config(vm).await?;
             let recorded = self.record_plugged(vm, option, &config).await;
             if let Some(size) = recorded.map_err(|why| OutcomeCause::NotRecorded(Box::new(why)))? {
-                let (kind, recorded) = (config.kind(), OutcomeCause::Recorded(option, size));
+                let kind = config.kind();
+                let recorded = OutcomeCause::Recorded(option, size);
                 tracing::info!(VMID = vm.get(), "{kind} {vm}: {recorded}");
                 return Err(recorded);
             }
@@ -247,7 +250,8 @@ impl Executor {
                 is_progress(real, size(config), size(config.next())).then_some(Some(real))
             }
             (GuestKind::Qemu, SizeOption::Cpulimit) => {
-                let (real, next) = (self.real_cpu_limit(GuestKind::Qemu, vm).await?, config.next());
+                let real = self.real_cpu_limit(GuestKind::Qemu, vm).await?;
+                let next = config.next();
                 is_same_cpu_limit(real, next.cpulimit)
                     .then(|| next.configured_options().get(option))
             }
@@ -271,7 +275,9 @@ impl Executor {
         let Some(size) = self.unrecorded_size(vm, option, config).await else {
             return Err(OutcomeCause::SizeUnconfirmed);
         };
-        let (files, node, config) = (self.files.clone(), self.node.clone(), config.clone());
+        let files = self.files.clone();
+        let node = self.node.clone();
+        let config = config.clone();
         let write = blocking(move || {
             // The lock also covers a write that outlasts the time limit.
             let _lock = lock;
@@ -294,7 +300,8 @@ impl Executor {
             (GuestKind::Qemu, SizeOption::Memory) => Some(config.memory.0),
             _ => None,
         };
-        let (active, pending) = (size(config)?, size(config.next())?);
+        let active = size(config)?;
+        let pending = size(config.next())?;
         let real = self.size_in_qemu(vm, option).await?;
         is_progress(real, active, pending).then_some(real)
     }

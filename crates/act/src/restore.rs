@@ -88,16 +88,20 @@ impl Executor {
         if steps.is_empty() {
             return Ok(Vec::new());
         }
-        let (setter, own) = (self.setter(kind), self.baseline_settings(vm).await?);
+        let setter = self.setter(kind);
+        let own = self.baseline_settings(vm).await?;
         let tags = self.config(vm).await?.tags_as_written;
         let slot = self.slots.next_slot().await?;
         let checked = slot.hold_during(setter.check_lines(vm)).await;
         checked.map_err(|error| error.to_string())?;
 
         // A failed command does not stop the remaining steps.
-        let (mut refused, mut failed) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut failed = Vec::new();
         for step in steps {
-            if let (GuestKind::Lxc, Some(memory)) = (kind, step.memory()) {
+            if let GuestKind::Lxc = kind
+                && let Some(memory) = step.memory()
+            {
                 match self.restore_memory(vm, memory, own).await? {
                     CommandResult::Returned => {}
                     CommandResult::Undone(why) => {
@@ -233,7 +237,7 @@ impl Executor {
         loop {
             let config = self.config(vm).await?;
             let pending = options.iter().filter(|option| config.is_pending(option));
-            let pending = Vec::from_iter(pending.cloned());
+            let pending: Vec<_> = pending.cloned().collect();
             if pending.is_empty() || Instant::now() >= deadline {
                 return Ok(pending);
             }
@@ -262,7 +266,9 @@ impl Executor {
 
     /// The shared data of `vm`, or those of its source if it is a copy. Edits by people are included in the baseline.
     pub async fn facts(&self, vm: VmId) -> Result<Option<VmFacts>, OutcomeCause> {
-        let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
+        let files = self.files.clone();
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         blocking(move || {
             let _lock = files.lock_shared_data();
             let text =
@@ -307,7 +313,8 @@ impl Executor {
         }
         self.restore_oom_score(kind, vm).await;
         self.setter(kind).clean_up_file(vm).await?;
-        let (files, node) = (self.files.clone(), self.node.clone());
+        let files = self.files.clone();
+        let node = self.node.clone();
         blocking(move || {
             let _lock = files.lock_shared_data();
             release_user_settings(&files, &node, vm, &by).map_err(OutcomeCause::from_error)?;

@@ -82,7 +82,8 @@ impl SaveGuard {
 
 /// Tells the task of each VM when its lock file was released.
 async fn dispatch(locks: LockWatch, missed: BTreeSet<VmId>, node: Arc<Node>) {
-    let (mut tasks, mut senders) = (JoinSet::new(), BTreeMap::<_, mpsc::Sender<()>>::new());
+    let mut tasks = JoinSet::new();
+    let mut senders = BTreeMap::<_, mpsc::Sender<()>>::new();
     let mut tell = |vms: BTreeSet<VmId>, reads_first| {
         while tasks.try_join_next().is_some() {}
         senders.retain(|_, sender| !sender.is_closed());
@@ -169,9 +170,8 @@ impl VmGuard {
 
     /// Cancels the save if it is about to outgrow its volume.
     async fn follow_save(&mut self) {
-        let (Some(most), Some(volume)) = (self.most_written, &self.save) else {
-            return;
-        };
+        let Some(most) = self.most_written else { return };
+        let Some(volume) = &self.save else { return };
         let _hold = self.node.holds.read().await;
         let socket = self.node.layout.qmp_socket(self.vm);
         let mut monitor = match HeldMonitor::open(&socket, None).await {
@@ -197,7 +197,8 @@ impl VmGuard {
 
     /// Returns whether the VM is still on this node.
     async fn follow_release(&mut self) -> bool {
-        let (node, vm) = (Arc::clone(&self.node), self.vm);
+        let node = Arc::clone(&self.node);
+        let vm = self.vm;
         let socket = node.layout.qmp_socket(vm);
         let mut place = if self.reads_first { None } else { Place::take(&socket).await };
         let files = Arc::clone(&node);
@@ -220,11 +221,12 @@ impl VmGuard {
         };
         let has_device = VmConfig::parse(&text).virtio_mem.is_some();
         self.reads_first = !has_device;
-        let save = StateVolume::find(vm, &text).filter(|_| has_device);
+        let save = if has_device { StateVolume::find(vm, &text) } else { None };
         if save == self.save {
             return true;
         }
-        (self.limit, self.most_written) = (None, None);
+        self.limit = None;
+        self.most_written = None;
         let ended = std::mem::replace(&mut self.save, save.clone());
         if let Some(volume) = save {
             let _hold = node.holds.read().await;
@@ -295,7 +297,8 @@ impl VmGuard {
         if self.enlarging.as_ref().is_some_and(|it| !it.is_finished()) {
             return Err("the storage still works on an earlier volume".to_owned());
         }
-        let (node, volume) = (Arc::clone(&self.node), volume.clone());
+        let node = Arc::clone(&self.node);
+        let volume = volume.clone();
         let task = tokio::spawn(async move { volume.enlarge(&node.layout, size).await });
         match timeout_at(deadline, self.enlarging.insert(task)).await {
             Ok(Ok(done)) => done.map_err(|why| why.to_string()),
@@ -308,7 +311,8 @@ impl VmGuard {
     }
 
     fn report(&self, volume: &StateVolume, verdict: Result<Verdict, String>) {
-        let (vm, kind) = (self.vm, volume.kind);
+        let vm = self.vm;
+        let kind = volume.kind;
         let again = match kind {
             SaveKind::Snapshot => "try again".to_owned(),
             // Proxmox VE keeps the lock after every failed hibernation (RunState.pm: vm_suspend).

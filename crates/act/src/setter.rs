@@ -139,7 +139,8 @@ impl Setter {
     }
 
     async fn configuration(&self, vm: VmId) -> Result<String, OutcomeCause> {
-        let (files, node) = (self.files.clone(), self.node.clone());
+        let files = self.files.clone();
+        let node = self.node.clone();
         blocking(move || {
             cluster::read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)
         })
@@ -234,7 +235,9 @@ impl Setter {
         occasion: Occasion,
         lock_timeout: Duration,
     ) -> Result<Option<String>, OutcomeCause> {
-        let (files, node, kind) = (self.files.clone(), self.node.clone(), self.kind);
+        let files = self.files.clone();
+        let node = self.node.clone();
+        let kind = self.kind;
         let is_wanted = self.records_in_notes.load(Ordering::Relaxed);
         let plan = move || {
             Rewrite::plan(&files, (&node, kind, vm), &occasion, is_wanted, clock::now())
@@ -373,7 +376,8 @@ impl Setter {
         vm: VmId,
         options: &[(&'a str, String)],
     ) -> Result<Vec<(&'a str, String)>, SetError> {
-        let (files, node) = (self.files.clone(), self.node.clone());
+        let files = self.files.clone();
+        let node = self.node.clone();
         let words: Vec<(String, String)> =
             options.iter().map(|(option, value)| ((*option).to_owned(), value.clone())).collect();
         let intended = blocking(move || {
@@ -420,7 +424,8 @@ impl Setter {
             }
             _ => {}
         }
-        let (files, node) = (self.files.clone(), self.node.clone());
+        let files = self.files.clone();
+        let node = self.node.clone();
         let names: Vec<String> = options.iter().map(|(name, _)| (*name).to_owned()).collect();
         let stored = blocking(move || {
             let _lock = files.lock_shared_data();

@@ -36,9 +36,8 @@ struct CommandCount {
 impl Allowances {
     /// Counts a command of `by` for `vm`. Root has no limit.
     pub(crate) fn count_command(&self, by: &Actor, vm: Option<VmId>) -> Result<(), ApiProblem> {
-        let (Some(user), Some(vm)) = (limited_user(by), vm) else {
-            return Ok(());
-        };
+        let Some(user) = limited_user(by) else { return Ok(()) };
+        let Some(vm) = vm else { return Ok(()) };
         // Each change of the map is one step, so a panic leaves it valid.
         let mut all = lock(&self.commands);
         all.retain(|_, counted| counted.since.elapsed() < PERIOD);

@@ -98,7 +98,7 @@ impl Call {
         }
         self.check_kind()?;
         let key = head.headers.get("idempotency-key");
-        let key = key.filter(|_| matches!(command, Command::Hint { .. }));
+        let key = if matches!(command, Command::Hint { .. }) { key } else { None };
         let key = key.map(|key| request_key(&actor, key.as_bytes(), &self.body));
         let rights = caller.rights_for(&shared.sources.access, route.spec.daemon_checks).await?;
         if let Command::Release { undo_prepare: true, .. } = command {
@@ -242,7 +242,10 @@ impl Call {
     pub(crate) async fn viewer(&self) -> Result<Viewer, ApiProblem> {
         let visible = self.visible().await?;
         // Proxmox VE has accepted the credential now, so its name is verified.
-        let Some(visible) = visible.filter(|_| self.caller.actor() != Actor::Root) else {
+        if self.caller.actor() == Actor::Root {
+            return Ok(Viewer::ROOT);
+        }
+        let Some(visible) = visible else {
             return Ok(Viewer::ROOT);
         };
         // A privilege on /vms does not suffice, because the role NoAccess on a guest or on its pool takes it away.

@@ -41,7 +41,7 @@ pub(crate) fn from_map<T: DeserializeOwned + JsonSchema>(
 ) -> Result<T, ApiProblem> {
     let schema = schema::<T>();
     let properties = schema["properties"].as_object().into_iter().flatten();
-    let known = Vec::from_iter(properties.map(|(name, _)| name.as_str()));
+    let known: Vec<_> = properties.map(|(name, _)| name.as_str()).collect();
     if let Some(name) = fields.keys().find(|name| !known.contains(&name.as_str())) {
         let name = sanitize(name, 40);
         return Err(ApiProblem::field(&name, unknown("field", &name, &known)));

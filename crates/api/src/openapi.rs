@@ -31,7 +31,8 @@ pub fn description_with(printed: &str) -> serde_json::Result<Value> {
     own.add::<Waiting>("waiting");
     let mut paths = json!({});
     for route in ROUTES.iter() {
-        let (path, method) = (route.spec.path, route.spec.method.as_str());
+        let path = route.spec.path;
+        let method = route.spec.method.as_str();
         paths[format!("/{path}")][method.to_lowercase()] = operation(route, &mut own);
     }
     let printed: Value = serde_json::from_str(&printed.replace(DEFINITIONS, SCHEMAS))?;
@@ -131,7 +132,7 @@ fn success(route: &Route, own: &mut Definitions) -> Value {
         }
         Output::Document(types) => {
             let content = types.iter().map(|kind| (kind, json!({ "schema": {} })));
-            return json!({ "description": "Success", "content": BTreeMap::from_iter(content) });
+            return json!({ "description": "Success", "content": content.collect::<BTreeMap<_, _>>() });
         }
     };
     if matches!(route.handler, Handler::Command(_)) {

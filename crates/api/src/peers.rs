@@ -194,7 +194,8 @@ pub(crate) async fn node_of_guest(call: &Call, vm: VmId) -> Option<NodeName> {
 
 /// Passes the request on to the agent of `node`.
 pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiResult {
-    let (head, body) = (&call.head, call.body.clone());
+    let head = &call.head;
+    let body = call.body.clone();
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let request = PeerRequest::new(head.method.clone(), path.to_owned(), &head.headers, body);
     let is_slow = route.is_command() || route.spec.elsewhere == Elsewhere::ForwardSlow;
@@ -250,10 +251,11 @@ pub(crate) async fn ask_all<T: Send + 'static>(
     // Ask all nodes concurrently, each with its own time limit.
     let is_user = matches!(call.caller, Caller::User(..));
     let mut request = PeerRequest::new(Method::GET, path, &call.head.headers, Bytes::new());
-    (request.headers).insert(HOP, HeaderValue::from_static(PART));
+    request.headers.insert(HOP, HeaderValue::from_static(PART));
     let mut asked = JoinSet::new();
     for node in names {
-        let (peers, request) = (Arc::clone(&call.shared.sources.peers), request.clone());
+        let peers = Arc::clone(&call.shared.sources.peers);
+        let request = request.clone();
         asked.spawn(async move {
             let answer = async {
                 if !is_user {
@@ -270,7 +272,8 @@ pub(crate) async fn ask_all<T: Send + 'static>(
         });
     }
 
-    let (mut parts, mut missing) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut missing = Vec::new();
     while let Some(ended) = asked.join_next().await {
         match ended {
             Ok(Ok(part)) => parts.push(part),
@@ -304,7 +307,8 @@ pub(crate) async fn ask_for_parts<T: Send + 'static>(
     let asked = ask_all(call, path, QUERY_WITHIN, read).await;
     // If the names of the other nodes are unknown, the response has only the part of this node.
     asked.unwrap_or_else(|problem| {
-        let (node, why) = (call.shared.sources.node.clone(), problem.message);
+        let node = call.shared.sources.node.clone();
+        let why = problem.message;
         (Vec::new(), vec![Missing { node, why, no_agent: false }])
     })
 }

@@ -138,7 +138,9 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     }
     let listener = UnixListener::bind(&new)?;
     fs::set_permissions(&new, fs::Permissions::from_mode(0o660))?;
-    if let (Ok(Some(group)), Some(directory)) = (Group::from_name(WEB_USER), path.parent()) {
+    if let Ok(Some(group)) = Group::from_name(WEB_USER)
+        && let Some(directory) = path.parent()
+    {
         for path in [directory, &new] {
             chown(path, None, Some(group.gid.as_raw()))?;
         }
@@ -181,7 +183,8 @@ async fn serve(stream: UnixStream, router: Router) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(SocketPeer { is_root });
-        let (response, streams) = (router.call(request), &streams);
+        let response = router.call(request);
+        let streams = &streams;
         async move {
             let response = response.await?;
             let kind = response.headers().get(CONTENT_TYPE);

@@ -55,7 +55,7 @@ impl Printout {
     fn of_opt_in(managed: &Managed, is_dry_run: bool) -> Self {
         let preparation = managed.preparation.as_ref().map(Self::of_preparation);
         let mut ranges = managed.reach.ranges.iter();
-        if let (true, Some(mut preview)) = (is_dry_run, preparation) {
+        if is_dry_run && let Some(mut preview) = preparation {
             for range in ranges.filter(|it| it.hindrance == Some(Hindrance::MaxBelowSize)) {
                 preview.text += &format!("Warning: {}\n", range.text);
                 preview.has_warning = true;

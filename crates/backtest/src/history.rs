@@ -44,7 +44,7 @@ impl History {
             prepared: None,
             sufficient: [
                 Some(sufficient(Resource::Cpu, &trace.cpu)),
-                (trace.memory.as_ref()).map(|demand| sufficient(Resource::Memory, demand)),
+                trace.memory.as_ref().map(|demand| sufficient(Resource::Memory, demand)),
             ],
             trace,
         }
@@ -65,13 +65,15 @@ impl History {
     }
 
     pub(crate) fn run(&self, settings: &Settings) -> VmReport {
-        let (trace, setup) = (&self.trace, &self.setup);
+        let trace = &self.trace;
+        let setup = &self.setup;
         let cpu = self.simulate(Resource::Cpu, &trace.cpu, settings);
         let memory = trace.memory.as_ref();
         let memory = memory.map(|demand| self.simulate(Resource::Memory, demand, settings));
         let top = |resource| Grid::within_limits(resource, &setup.own).top();
-        let methods =
-            |of: &Setup| Vec::from_iter(Resource::ALL.map(|r| of.method(r)).into_iter().flatten());
+        let methods = |of: &Setup| {
+            Resource::ALL.map(|r| of.method(r)).into_iter().flatten().collect::<Vec<_>>()
+        };
         let mut report = VmReport {
             trace: trace.name.clone(),
             kind: self.prepared.as_ref().map(|_| setup.configured.kind),
@@ -92,7 +94,8 @@ impl History {
             failed: cpu.failed,
         };
         if let Some(memory) = memory {
-            (report.memory, report.shrinking[1]) = (memory.agent, memory.shrinking);
+            report.memory = memory.agent;
+            report.shrinking[1] = memory.shrinking;
             report.summary.memory = Some(memory.comparison);
             report.failed = report.failed.or(memory.failed);
         }
@@ -138,7 +141,8 @@ impl History {
             (SizingMethod::FixedAtPeak, &fixed(grid.fit(demand.peak()))),
             (SizingMethod::FixedAtMax, &fixed(grid.top())),
         ];
-        let bills = (ways.into_iter())
+        let bills = ways
+            .into_iter()
             .chain(sufficient.as_ref().map(|sizes| (SizingMethod::Sufficient, sizes)))
             .map(|(way, sizes)| (way, Bill::new(resource, demand, sizes)))
             .collect();

@@ -63,7 +63,8 @@ impl Grid {
 /// The settings `own` with the ceilings of a history as maximum, also for windows.
 pub(super) fn up_to(max_cores: Cores, max_memory: Option<Mib>, own: &VmSettings) -> VmSettings {
     let mut own = own.clone();
-    let (cpu, memory) = (&mut own.cpu, &mut own.memory);
+    let cpu = &mut own.cpu;
+    let memory = &mut own.memory;
     let most_memory = max_memory.or(memory.max).unwrap_or(MEMORY);
     cpu.max = Some(max_cores);
     cpu.min = cpu.min.map(|min| min.min(max_cores));

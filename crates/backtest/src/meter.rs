@@ -59,7 +59,8 @@ impl<'a> Meter<'a> {
     /// Starts a new measurement.
     pub fn clear(&mut self) {
         self.samples.clear();
-        (self.full_ms, self.unmet) = (0, 0.0);
+        self.full_ms = 0;
+        self.unmet = 0.0;
     }
 
     /// The end of the constant usage after `from`: for CPU the last time with the same reading, for memory the first

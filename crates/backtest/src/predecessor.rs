@@ -26,7 +26,8 @@ pub fn size_history(
     let delay_ms = milliseconds(delay);
     let mut meter = Meter::new(demand);
     let mut allocations = vec![(0, start)];
-    let (mut held, mut low) = (start, 0);
+    let mut held = start;
+    let mut low = 0;
     let mut now = READING_MS;
     while now < demand.end() {
         meter.clear();

@@ -84,12 +84,13 @@ pub(crate) fn full_hours(points: &[Point], with_memory: bool) -> f64 {
 /// samples are not filled, because page cache would look like a peak.
 pub(crate) fn joined(own: Vec<Point>, record: &[Point]) -> Vec<Point> {
     let known = |point: &&Point| point.cpu.is_some();
-    let (Some(first), Some(last)) = (own.iter().find(known), own.iter().rfind(known)) else {
-        return record.to_vec();
-    };
-    let (first, last) = (first.time, last.time);
+    let Some(first) = own.iter().find(known) else { return record.to_vec() };
+    let Some(last) = own.iter().rfind(known) else { return record.to_vec() };
+    let first = first.time;
+    let last = last.time;
     let seconds = |points: &[Point]| i64::try_from(step(points).as_secs()).unwrap_or(60);
-    let (own_step, parts) = (seconds(&own), (seconds(record) / seconds(&own)).max(1));
+    let own_step = seconds(&own);
+    let parts = (seconds(record) / seconds(&own)).max(1);
     // A mean over half an hour is used as the mean of each of its parts.
     let finer = record.iter().flat_map(|point| {
         (0..parts).map(move |part| Point { time: point.time + part * own_step, ..*point })

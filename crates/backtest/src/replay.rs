@@ -188,11 +188,12 @@ impl Run<'_> {
                 let last = self.last_tick_of_span(next, longest_span).min(end - 1);
                 self.advance(next, next + (last - next).max(0) / self.tick * self.tick)
             };
-            let (decided, was_idle) = (span(self.last_tick.unwrap_or(next)), self.live().is_none());
+            let decided = span(self.last_tick.unwrap_or(next));
+            let was_idle = self.live().is_none();
             self.changes.now = decided;
             self.schedule.begin_changes(&mut plan, &mut self.changes);
             self.schedule.record_tick(decided, span(self.tick));
-            if let (true, Some((change, _))) = (was_idle, self.changes.running().first()) {
+            if was_idle && let Some((change, _)) = self.changes.running().first() {
                 self.snapshots.begin(change);
             }
         }
@@ -222,7 +223,7 @@ impl Run<'_> {
             return None;
         }
         let latest = (last_tick + milliseconds(LONGEST_CALM_SPAN)).min(end - 1);
-        (self.calm.as_ref()?).next_tick(self.demand, last_tick, latest, self.tick)
+        self.calm.as_ref()?.next_tick(self.demand, last_tick, latest, self.tick)
     }
 
     /// The last tick from `next` on with the same usage, allocation and limits.
@@ -286,7 +287,8 @@ impl Run<'_> {
         }
 
         // Search the first tick that decides, from the state before the time span.
-        let (mut quiet, mut decides) = (next - self.tick, last);
+        let mut quiet = next - self.tick;
+        let mut decides = last;
         while decides - quiet > self.tick {
             let middle = quiet + (decides - quiet) / self.tick / 2 * self.tick;
             (self.learned, self.last_tick) = before.clone();

@@ -87,7 +87,8 @@ impl Setup {
 impl RealGuest<'_> {
     /// The guest with the methods of its present configuration. A VM is assumed to have the drivers for them.
     pub(crate) fn setup(&self) -> Setup {
-        let (cpu, memory) = (self.cpu_today(), self.configured.most_memory());
+        let cpu = self.cpu_today();
+        let memory = self.configured.most_memory();
         let mut own = self.explicit_settings();
         let (cpu_method, memory_method) = match self.configured.kind {
             GuestKind::Qemu => (self.vm_cpu(), self.vm_memory()),
@@ -128,7 +129,8 @@ impl RealGuest<'_> {
         let mut own = self.own.for_guest(&self.configured).into_owned();
         let limits = Limits::new(self.own, &self.configured);
         own.cpu.max = Some(limits.cpu_max);
-        (own.memory.min, own.memory.max) = (Some(limits.memory_min), Some(limits.memory_max));
+        own.memory.min = Some(limits.memory_min);
+        own.memory.max = Some(limits.memory_max);
         own
     }
 
@@ -145,7 +147,7 @@ impl RealGuest<'_> {
     }
 
     fn cpu_today(&self) -> Cores {
-        (self.configured.cpulimit).map_or(self.cpus(), |limit| limit.min(self.cpus()))
+        self.configured.cpulimit.map_or(self.cpus(), |limit| limit.min(self.cpus()))
     }
 
     fn wish(&self) -> TargetSize {

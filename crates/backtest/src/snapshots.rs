@@ -102,10 +102,12 @@ impl SimulatedNode {
         origin: Origin,
         own: &VmSettings,
     ) -> Option<Self> {
-        let (kind, start) = (origin.configured.kind, origin.size);
+        let kind = origin.configured.kind;
+        let start = origin.size;
         // The configured memory need not be a size that the method can set.
         if resource == Resource::Memory && start > grid.top() {
-            (grid.max, grid.grain) = (start, 1.0);
+            grid.max = start;
+            grid.grain = 1.0;
         }
         let id = id()?;
         let node: NodeName = "backtest".parse().ok()?;
@@ -268,8 +270,11 @@ impl SimulatedNode {
                         &vm.memory.need,
                         Reading::Known { value, .. } if value.pressure
                     );
-                    if let (Some(container), true) = (&mut vm.container, is_under_pressure) {
-                        (container.squeezed, container.under_pressure) = (Some(now), Some(now));
+                    if let Some(container) = &mut vm.container
+                        && is_under_pressure
+                    {
+                        container.squeezed = Some(now);
+                        container.under_pressure = Some(now);
                     }
                 }
             }

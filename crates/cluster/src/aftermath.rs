@@ -56,12 +56,13 @@ impl Aftermath {
         }
         let guest = OwnedConfig::read(files, node, vm)?;
         let size = |of: &ConfiguredOptions| (of.cpu_size(), of.most_memory());
-        let (own, has) = (size(&guest.configured), size(&guest.config.configured_options()));
+        let own = size(&guest.configured);
+        let has = size(&guest.config.configured_options());
         // The agent or `release` restores the size of a guest whose records confirm it.
         let is_confirmed = own.0 > has.0 || own.1 > has.1;
         let preparation = guest.preparation(files)?;
         let mut found = Self {
-            restore_command: command.filter(|_| !is_confirmed),
+            restore_command: if !is_confirmed { command } else { None },
             is_prepared: preparation.is_prepared(),
             ..Self::default()
         };

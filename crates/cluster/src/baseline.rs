@@ -152,7 +152,7 @@ impl Baseline {
     /// would lower the baseline.
     fn own_at_agents_value(&self, option: SizeOption, value: SizeValue) -> Option<SizeValue> {
         let lowers = SizeOption::rank(value) < SizeOption::rank(self.own.get(option));
-        self.recent.configured_value(option, value).filter(|_| lowers)
+        if lowers { self.recent.configured_value(option, value) } else { None }
     }
 
     /// The value of `option` before an unfinished change, if it differs from the configured value. The guest keeps it if
@@ -283,8 +283,8 @@ impl Baseline {
                 _ => is.memory == to,
             })
         };
-        if let (Method::Balloon | Method::VirtioMem | Method::Limit, Amount::Memory(to)) =
-            (change.method, change.to)
+        if let Method::Balloon | Method::VirtioMem | Method::Limit = change.method
+            && let Amount::Memory(to) = change.to
             && (change.method.moves_balloon() || change.grows())
             && !is_in_file(to)
         {
@@ -348,7 +348,8 @@ impl Baseline {
             was.set(*option, intent.to);
         }
         let edit = |option: SizeOption| {
-            let (to, intent) = (is.get(option), intents.get(&option));
+            let to = is.get(option);
+            let intent = intents.get(&option);
             let from = intent.map_or(self.own.get(option), |intent| intent.to);
             let covers = |intent: &Intent| match option {
                 // Every number lies between "unset" and the agent's 0.
@@ -356,7 +357,7 @@ impl Baseline {
                 _ => intent.covers(to),
             };
             let mut is_known = to == from || intent.is_some_and(covers);
-            if let (true, Some((least, most))) = (was_restored, self.reach.get(&option)) {
+            if was_restored && let Some((least, most)) = self.reach.get(&option) {
                 is_known |= to == self.own.get(option) || SizeOption::is_between(to, *least, *most);
             }
             if option == SizeOption::Vcpus {
@@ -415,7 +416,8 @@ impl Baseline {
             }
             let new = Intent::new(value, value, at);
             let intent = intents.entry(option).or_insert(new);
-            (intent.from, intent.to) = (value, value);
+            intent.from = value;
+            intent.to = value;
         }
     }
 

@@ -230,7 +230,7 @@ impl OwnedVm {
             }
         };
         let origin = sources.origin(vm, config.created, &config.configured_options());
-        (view.copies).extend(origin.filter(|it| it.is_likely).map(|it| (vm, it)));
+        view.copies.extend(origin.filter(|it| it.is_likely).map(|it| (vm, it)));
         Ok(())
     }
 }

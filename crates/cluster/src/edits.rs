@@ -154,9 +154,8 @@ impl OwnedVm {
 impl OwnedVm {
     /// Reports an edit that was not final when the agent took the VM over. It is already part of the baseline.
     fn report_earlier_edit(&mut self, files: &impl SharedFiles, vm: VmId, view: &mut View) {
-        let (Some(facts), Some(last_settings)) = (&self.facts, &self.edits.last_settings) else {
-            return;
-        };
+        let Some(facts) = &self.facts else { return };
+        let Some(last_settings) = &self.edits.last_settings else { return };
         if let Some((edited, _)) = self.edits.changing.take() {
             let own = &facts.baseline.own;
             let is_it =

@@ -128,7 +128,8 @@ impl VmFacts {
         let mut facts = Self::new(node.clone(), config, notes, now);
         let noted = notes::baseline_in_notes(config, notes);
         if noted != facts.baseline && config.created.is_some() {
-            let (sources, mut own) = (Sources::read(files)?, facts.baseline.own);
+            let sources = Sources::read(files)?;
+            let mut own = facts.baseline.own;
             for resource in Resource::ALL {
                 if sources.confirm(vm, config, &noted.own, resource) {
                     for option in
@@ -229,7 +230,8 @@ impl VmFacts {
     /// Whether `config` is a backup of the VM that was restored over it with new identifiers. It then has the same creation
     /// time, and a `balloon` and `shares` that the agent has set.
     fn is_restored_with_new_identity(&self, config: &VmConfig) -> bool {
-        let (is, own) = (config.configured_options(), &self.baseline.own);
+        let is = config.configured_options();
+        let own = &self.baseline.own;
         let was_set = |option| is.get(option) != own.get(option);
         self.created.is_some()
             && self.created == config.created
@@ -361,7 +363,8 @@ impl VmFacts {
 
     /// Stores the learned state after an edit by hand at `now`.
     pub(super) fn record_learned(&mut self, learned: Option<&LearnedState>, now: Moment) {
-        (self.learned, self.written) = (learned.cloned(), now);
+        self.learned = learned.cloned();
+        self.written = now;
     }
 
     /// Counts a change that took effect at `at`.

@@ -83,8 +83,9 @@ fn managed(text: &str) -> BTreeSet<VmId> {
     for line in text.lines() {
         if line.starts_with([' ', '\t']) {
             let mut words = line.split_whitespace();
-            if let (Some(vm), Some("state"), Some("ignored")) =
-                (section, words.next(), words.next())
+            if let Some(vm) = section
+                && let Some("state") = words.next()
+                && let Some("ignored") = words.next()
             {
                 managed.remove(&vm);
             }

@@ -134,7 +134,9 @@ impl Leftover {
         let mut leftover = Self {
             // A VM with an unreadable entry still exists.
             vms: ids.filter(|vm| !vms.has(*vm)).collect(),
-            users: (files.guests(USERS)?.into_iter())
+            users: files
+                .guests(USERS)?
+                .into_iter()
                 .chain(files.guests(PREPARED)?)
                 .chain(files.guests(&release_requests::directory())?)
                 .chain(files.guests(RELEASED)?)

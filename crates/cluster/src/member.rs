@@ -96,7 +96,8 @@ impl Member {
         {
             // The comparison of the settings continues: with a long `check_interval`, each round follows an interruption.
             for own in self.own.values_mut() {
-                (own.facts, own.read) = (None, None);
+                own.facts = None;
+                own.read = None;
             }
         }
         self.last_round = Some(round.at);
@@ -126,7 +127,7 @@ impl Member {
         self.unacquired.refresh(files, &self.node, unacquired, clock.at);
         let own = self.own.iter();
         let own = own.filter_map(|(vm, own)| Some((*vm, own.baseline()?)));
-        for (vm, baseline) in BTreeMap::from_iter(own.chain(self.unacquired.baselines())) {
+        for (vm, baseline) in own.chain(self.unacquired.baselines()).collect::<BTreeMap<_, _>>() {
             view.configured.insert(vm, baseline.own);
             let values = baseline.agent_values();
             view.agent_values.extend(values.map(|(option, value)| ((vm, option), value)));
@@ -198,8 +199,9 @@ impl Member {
         for (vm, seen) in vms.iter().filter(|(_, seen)| seen.owner == node && seen.free) {
             if let Some(hold) = self.acquire(files, *vm, seen, clock, quorate, view) {
                 view.holds.insert(*vm, hold);
-            } else if let (true, Some(own), Some(is)) =
-                (quorate, self.own.get_mut(vm), &seen.settings)
+            } else if quorate
+                && let Some(own) = self.own.get_mut(vm)
+                && let Some(is) = &seen.settings
                 && let Err(why) = own
                     .recognise_copy(files, (&node, *vm), is, &sources, view)
                     .and_then(|()| own.compare(files, (&node, *vm), is, clock, view))
@@ -312,7 +314,8 @@ impl Member {
         }
         facts.write(files, vm)?;
         if let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) {
-            (own.facts, own.read) = (Some(facts), Some(clock.at));
+            own.facts = Some(facts);
+            own.read = Some(clock.at);
         }
         Ok(())
     }
@@ -372,7 +375,7 @@ impl Member {
 
         // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
         // agent's own disk can also lack its last changes.
-        if let (true, Some(facts)) = (is_new, &facts) {
+        if is_new && let Some(facts) = &facts {
             let times = facts.cooldowns(&self.node, clock.now).into_iter();
             view.cool_downs.extend(times.map(|(resource, at)| (vm, resource, at)));
         }

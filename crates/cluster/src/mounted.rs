@@ -77,9 +77,8 @@ impl Mounted {
     fn is_unlisted(&self, path: &str) -> bool {
         let guest = |name: &str| name.split('.').next()?.parse::<VmId>().ok();
         let name = path.strip_prefix(VMS).and_then(|rest| rest.strip_prefix('/'));
-        let (Some(pass), Some(vm)) = (&self.pass, name.and_then(guest)) else {
-            return false;
-        };
+        let Some(pass) = &self.pass else { return false };
+        let Some(vm) = name.and_then(guest) else { return false };
         let list = || Some(self.list(VMS).ok()?.iter().filter_map(|name| guest(name)).collect());
         pass.listed.get_or_init(list).as_ref().is_some_and(|listed| !listed.contains(&vm))
     }

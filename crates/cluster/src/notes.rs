@@ -84,9 +84,11 @@ pub(super) fn line(
     baseline: &Baseline,
     set: impl Iterator<Item = (SizeOption, SizeValue)>,
 ) -> Option<String> {
-    let (mut configured, mut agents) = (String::new(), String::new());
+    let mut configured = String::new();
+    let mut agents = String::new();
     for (option, value) in set {
-        let (name, text) = (option.name(), |value| option.text(value).unwrap_or_default());
+        let name = option.name();
+        let text = |value| option.text(value).unwrap_or_default();
         configured += &format!(" {name}={}", text(baseline.own.get(option)));
         agents += &format!(" {name}={}", text(value));
         // The guest can refuse the change, and the line is written before that is known.
@@ -148,7 +150,7 @@ fn configured_values(is: ConfiguredOptions, notes: &str) -> Vec<(SizeOption, Siz
     let is_of_kind = |option| option == SizeOption::Memory || is.restorable().contains(&option);
     let own = values(own).filter(|(option, _)| is_of_kind(*option) && is_as_set(*option));
     // Of several values for one option, the last one counts.
-    let own = BTreeMap::from_iter(own.map(|(option, [value, _])| (option, value)));
+    let own: BTreeMap<_, _> = own.map(|(option, [value, _])| (option, value)).collect();
     let mut noted = is;
     own.iter().for_each(|(option, value)| noted.set(*option, *value));
     let gives_no_more = |option: SizeOption| match option {

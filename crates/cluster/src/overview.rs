@@ -64,7 +64,7 @@ impl Overview {
         list: &VmList,
         now: Moment,
     ) -> Result<Self, FilesError> {
-        let reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
+        let reports: BTreeMap<_, _> = AgentReport::read_all(files)?.into_iter().collect();
         let mut releases = open_releases(files, list, &reports)?;
         let statuses = LazyCell::new(|| files.read(".rrd").ok().flatten().unwrap_or_default());
         let ha = LazyCell::new(|| HaStatus::read(files).unwrap_or_default());
@@ -76,7 +76,7 @@ impl Overview {
                 && guest_power(&statuses, vm).is_none_or(|power| power == Power::Running)
                 && ha.blocking_state(vm).is_none()
         };
-        let mut ids = BTreeSet::from_iter(files.guests(VMS)?);
+        let mut ids: BTreeSet<_> = files.guests(VMS)?.into_iter().collect();
         ids.extend(releases.keys());
         let overview_of = |vm| vm_overview(files, list, vm, releases.remove(&vm), is_due);
         let vms = ids.into_iter().filter_map(overview_of).collect();
@@ -118,7 +118,7 @@ fn restrict_report(agent: &mut AgentReport, viewer: &Viewer) {
     agent.releases.retain(|vm, _| viewer.sees_guest(*vm));
     agent.managed.retain(|vm| viewer.sees_guest(*vm));
     if viewer.only_guests.is_some() {
-        (agent.problems).retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
+        agent.problems.retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
         agent.problem_count = agent.problems.len();
     }
     let of_node = agent.problems.iter_mut().filter(|it| it.vm.is_none());
@@ -135,7 +135,8 @@ fn open_releases(
 ) -> Result<BTreeMap<VmId, ClusterWarning>, FilesError> {
     let requested = requested_releases(files)?.into_iter();
     let requested = requested.filter(|vm| list.has(*vm));
-    let mut open = BTreeMap::from_iter(requested.map(|vm| (vm, ClusterWarning::ReleaseRequested)));
+    let mut open: BTreeMap<_, _> =
+        requested.map(|vm| (vm, ClusterWarning::ReleaseRequested)).collect();
     let manages = |node: &NodeName, vm: &VmId| {
         let report = reports.get(node).and_then(Option::as_ref);
         report.is_none_or(|report| report.managed.contains(vm))
@@ -166,7 +167,7 @@ fn vm_overview(
     is_handover_due: impl Fn(VmId, &NodeName) -> bool,
 ) -> Option<VmOverview> {
     let node = list.get(vm).map(|guest| guest.node.clone());
-    let mut attention = Vec::from_iter(release);
+    let mut attention: Vec<_> = release.into_iter().collect();
     // Unreadable data are a finding; the VM stays in the overview.
     let facts = match VmFacts::read(files, vm) {
         Ok(None) if attention.is_empty() => return None,

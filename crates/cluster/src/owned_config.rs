@@ -43,7 +43,8 @@ impl OwnedConfig {
     }
 
     fn new(node: &NodeName, vm: VmId, text: String, facts: Option<VmFacts>) -> Self {
-        let (config, at) = (VmConfig::parse(&text), clock::now());
+        let config = VmConfig::parse(&text);
+        let at = clock::now();
         let unfinished = facts.as_ref().map(|facts| facts.left_pending(&text));
         let baseline = facts.map(|mut facts| {
             facts.accept(&text, at);
@@ -235,9 +236,11 @@ impl OwnedConfig {
         which: impl IntoIterator<Item = SizeOption>,
         now: Moment,
     ) -> Result<Vec<crate::Edit>, Denied> {
-        let (mut lines, mut options) = (self.lines.clone(), Vec::new());
+        let mut lines = self.lines.clone();
+        let mut options = Vec::new();
         for option in which {
-            let (name, value) = (option.name(), option.text(values.get(option)));
+            let name = option.name();
+            let value = option.text(values.get(option));
             if self.config.configured_options().get(option) != values.get(option) {
                 lines.set_now(name, value.as_deref());
                 options.push(value.map_or(("delete", name.to_owned()), |value| (name, value)));
@@ -318,9 +321,12 @@ impl OwnedConfig {
             && self.baseline.is_some()
             && let Some(mut facts) = VmFacts::find(files, &self.node, self.vm, &text)?
         {
-            let (config, now) = (VmConfig::parse(&text), clock::now());
+            let config = VmConfig::parse(&text);
+            let now = clock::now();
             facts.accept(&text, now);
-            let (was, mut own, mut names) = (facts.baseline.own, facts.baseline.own, Vec::new());
+            let was = facts.baseline.own;
+            let mut own = facts.baseline.own;
+            let mut names = Vec::new();
             for (option, value) in &applied.configured {
                 own.set(*option, *value);
                 names.push(option.name());
@@ -380,7 +386,8 @@ impl OwnedConfig {
         };
         let inherit = |settings: &mut UserSettings| {
             inherited.update(settings.limits.admin);
-            (settings.limits.admin, settings.limits.prepare) = (inherited, true);
+            settings.limits.admin = inherited;
+            settings.limits.prepare = true;
             Ok(())
         };
         crate::change_user_settings(files, &self.node, self.vm, inherit).map(drop)
@@ -389,7 +396,8 @@ impl OwnedConfig {
     /// Removes the line in the notes and the shared data of a released VM, if pending values of this program replace all that they
     /// record. The caller has held the VM's lock since [`Self::read`].
     pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
-        let (preparation, left) = (self.preparation(files)?, self.agents_options());
+        let preparation = self.preparation(files)?;
+        let left = self.agents_options();
         let pending = preparation.pending_sizes();
         let next = self.config.next().configured_options();
         let is_replaced = |option: &SizeOption| {

@@ -167,7 +167,8 @@ impl AgentReport {
     pub fn add_problem(&mut self, vm: Option<VmId>, what: &str, why: &str) {
         self.problem_count += 1;
         if self.problems.len() < PROBLEMS_MAX {
-            let (what, why) = (what.to_owned(), sanitize(why, PROBLEM_MAX));
+            let what = what.to_owned();
+            let why = sanitize(why, PROBLEM_MAX);
             self.problems.push(ReportedProblem { vm, what, why });
         }
     }
@@ -190,7 +191,7 @@ impl AgentReport {
             ..self.clone()
         };
         let name = |problem: &ReportedProblem| (problem.vm, problem.what.clone());
-        let has_same_subjects = (self.problems.iter().map(name)).eq(last.problems.iter().map(name))
+        let has_same_subjects = self.problems.iter().map(name).eq(last.problems.iter().map(name))
             && self.releases.keys().eq(last.releases.keys());
         let is_reported = |guest: &GuestSpent| {
             let same = |known: &&GuestSpent| known.is_on_other_node && known.vmid == guest.vmid;
@@ -227,7 +228,7 @@ pub(super) fn virtio_mem_support(
     node: &NodeName,
     address_bits: Option<u32>,
 ) -> Result<Support, FilesError> {
-    let reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
+    let reports: BTreeMap<_, _> = AgentReport::read_all(files)?.into_iter().collect();
     let others = files.list("nodes")?.into_iter().filter_map(|name| name.parse::<NodeName>().ok());
     let of_others = others
         .filter(|other| other != node)

@@ -198,7 +198,8 @@ pub fn container_steps(
     floor: Option<Mib>,
     limit: Option<Mib>,
 ) -> (Vec<SetCommand>, Vec<ReleaseWarning>) {
-    let (mut steps, mut warnings) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut warnings = Vec::new();
     // A memory limit below the need would make the kernel kill programs.
     let has = limit.unwrap_or(config.memory);
     if config.memory != baseline.memory || has != baseline.memory {

@@ -29,7 +29,8 @@ impl SelectionDifferences {
         settings: &Settings,
         guests: impl Iterator<Item = (VmId, &'a VmConfig)>,
     ) -> Option<Self> {
-        let (mut found, own) = (Self::default(), Selector::of(settings));
+        let mut found = Self::default();
+        let own = Selector::of(settings);
         let mut others = other_selectors::<N>(layout)?;
         others.retain(|_, other| *other != own);
         if others.is_empty() {
@@ -65,8 +66,8 @@ fn other_selectors<N: NotifySection>(layout: &Layout) -> Option<BTreeMap<NodeNam
     if nodes.is_empty() {
         return Some(BTreeMap::new());
     }
-    let mut reports =
-        BTreeMap::from_iter(AgentReport::read_all(&Mounted::new(layout.clone())).ok()?);
+    let mut reports: BTreeMap<_, _> =
+        AgentReport::read_all(&Mounted::new(layout.clone())).ok()?.into_iter().collect();
     let shared = || {
         let active = active_settings_with::<N>(
             layout,

@@ -55,7 +55,8 @@ pub fn change_user_settings<E: From<Denied>>(
     } else {
         UserSettings::default()
     };
-    (settings.uuid, settings.uid) = (config.uuid, config.uid);
+    settings.uuid = config.uuid;
+    settings.uid = config.uid;
     change(&mut settings)?;
     if settings.is_empty() {
         remove_user_settings(files, vm).map_err(Denied::from)?;

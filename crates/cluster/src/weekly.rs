@@ -118,8 +118,10 @@ impl Draft {
     pub fn gather(files: &impl SharedFiles, own: NodeWeek) -> Result<Self, FilesError> {
         let members: Members = read_list(files, ".members")?;
         let vms: VmList = read_list(files, ".vmlist")?;
-        let (now, here) = (own.at, own.node.clone());
-        let (mut parts, mut missing) = (vec![own], Vec::new());
+        let now = own.at;
+        let here = own.node.clone();
+        let mut parts = vec![own];
+        let mut missing = Vec::new();
         for (node, member) in members.nodes.iter().filter(|(node, _)| **node != here) {
             match read_figures(files, node)?.filter(|it| now.since(it.at) < STALE_AFTER) {
                 Some(part) => parts.push(part),

@@ -42,7 +42,8 @@ const BELOW: [&str; 2] = ["is not below", "is not above"];
 /// The conflicts in the settings of a VM or a profile.
 pub(super) fn conflicts(resolved: &Resolved) -> Vec<Conflict> {
     let settings = &resolved.settings;
-    let (cpu, memory) = (&settings.cpu, &settings.memory);
+    let cpu = &settings.cpu;
+    let memory = &settings.memory;
     let shares = settings.relative;
     let pairs = [
         (
@@ -112,7 +113,9 @@ impl Conflict {
         };
         let (path, place) = written_by(blamed, owner)?;
         let value = &blamed.value;
-        let (key, limit, from) = (&other.key, &other.value, &other.from);
+        let key = &other.key;
+        let limit = &other.value;
+        let from = &other.from;
         let message = format!("{value} {word} {key}, which is {limit} ({from})");
         Some((place, path, message))
     }
@@ -161,7 +164,8 @@ type WarningRule = (bool, &'static [&'static str], &'static str, &'static str);
 /// The rules for warnings, with their conditions evaluated for `resolved`.
 fn warning_rules(resolved: &Resolved) -> [WarningRule; 7] {
     let settings = &resolved.settings;
-    let (cpu, memory) = (&settings.cpu, &settings.memory);
+    let cpu = &settings.cpu;
+    let memory = &settings.memory;
     let narrow = |rule: &ResourceSettings| rule.low < rule.high && rule.high - rule.low < DEAD_BAND;
     let part = |cores: Option<Cores>| cores.is_some_and(|c| !c.as_milli().is_multiple_of(1000));
     let wait = &settings.cooldown;
@@ -248,7 +252,8 @@ pub(super) fn unread_keys(
 /// Reports conflicts between the lists of `select` and the sections of `vms`. These are warnings, because `exclude`
 /// takes precedence.
 pub(super) fn selection(file: &File, report: &Diagnostics) {
-    let (vms, exclude) = (items(&file.select.vms), items(&file.select.exclude));
+    let vms = items(&file.select.vms);
+    let exclude = items(&file.select.exclude);
     repeated(vms, report);
     repeated(exclude, report);
     let selected: BTreeSet<&VmPattern> = vms.iter().map(|vm| &vm.value).collect();

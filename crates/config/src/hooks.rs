@@ -26,7 +26,8 @@ pub(super) type Hooks = Vec<(String, Spanned<Hook>)>;
 pub(super) fn read(section: Section<'_>) -> Hooks {
     let mut hooks = Hooks::new();
     for (name, mut section) in section.subsections::<ProfileName>("NAME", HOOKS) {
-        let (place, path) = (section.place(), section.path().to_owned());
+        let place = section.place();
+        let path = section.path().to_owned();
         let secret_file = section.required::<PathBuf>("secret_file");
         let vm = section.required::<VmId>("vm");
         let cpu = section.get_within::<Cores>("cpu", CORES);
@@ -39,9 +40,8 @@ pub(super) fn read(section: Section<'_>) -> Hooks {
             section.fault("cpu", "a hook needs the key cpu, the key memory, or both");
         }
         section.finish();
-        let (Some(secret_file), Some(vm)) = (secret_file, vm) else {
-            continue;
-        };
+        let Some(secret_file) = secret_file else { continue };
+        let Some(vm) = vm else { continue };
         let value = Hook { secret_file, vm, at_least, lasts };
         hooks.push((name.value.0, Spanned { value, place, path }));
     }

@@ -31,7 +31,8 @@ pub(super) fn read(mut section: Section<'_>) -> Ledger {
                 core_hour: of_day.get("core_hour").unwrap_or_default(),
                 gib_hour: of_day.get("gib_hour").unwrap_or_default(),
             };
-            let (place, path) = (of_day.place(), of_day.path().to_owned());
+            let place = of_day.place();
+            let path = of_day.path().to_owned();
             of_day.finish();
             let written = Spanned { value, place, path };
             prices.push((plan.value.0.clone(), day.value, written));

@@ -85,7 +85,7 @@ pub(super) fn key() -> Key<VmSettings> {
 fn program(mut section: Section<'_>) -> Option<Argv> {
     let command = section.list::<Word>("command");
     let words: Vec<String> =
-        (command.into_iter()).flat_map(|list| list.value).map(|word| word.value.0).collect();
+        command.into_iter().flat_map(|list| list.value).map(|word| word.value.0).collect();
     let absolute = words.first().is_some_and(|program| program.starts_with('/'));
     if !absolute {
         let message = "expected a list that begins with the absolute path of a program";

@@ -300,7 +300,10 @@ pub(super) fn is_special_space(c: char) -> bool {
 fn special_spaces(lines: &[&str]) -> BTreeMap<usize, String> {
     let hint = |(number, line): (usize, &&str)| {
         let is_comment = line.trim_start_matches([' ', '\t']).starts_with('#');
-        let content = line.split(" #").next().filter(|_| !is_comment)?;
+        if is_comment {
+            return None;
+        }
+        let content = line.split(" #").next()?;
         let mut characters = (1_usize..).zip(content.chars());
         let (column, space) = characters.find(|(_, c)| is_special_space(*c))?;
         let name = match space {

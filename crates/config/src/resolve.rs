@@ -105,7 +105,7 @@ fn entry(
         let name = profile.value.0.as_str();
         let hint = match nearest(name, known.iter().copied()) {
             Some(meant) => format!("did you mean {meant:?}?"),
-            None => format!("known: {}", Vec::from_iter(known.iter().copied()).join(", ")),
+            None => format!("known: {}", known.iter().copied().collect::<Vec<_>>().join(", ")),
         };
         let message = format!("there is no profile {name:?}");
         report.fault(profile.place, &profile.path, message, Some(&hint));

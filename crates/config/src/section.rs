@@ -61,7 +61,9 @@ impl<'a> Section<'a> {
             let entries = || self.entries.iter().filter(own);
             let first = entries().map(|entry| entry.place.line).min();
             let last = entries().map(|entry| entry.value.end).max();
-            if let (Some(mut first), Some(last)) = (first, last) {
+            if let Some(mut first) = first
+                && let Some(last) = last
+            {
                 if self.place.layer == layer {
                     first = first.min(self.place.line);
                 }
@@ -385,7 +387,7 @@ impl<'a> Section<'a> {
             Ok(value) => Some(Spanned { value, place: node.place, path }),
             Err(hint) => {
                 let message = self.mismatch_message(&format!("expected {expected}"), text);
-                let hint = hint.filter(|_| !self.secret);
+                let hint = if !self.secret { hint } else { None };
                 self.report.fault(node.place, &path, message, hint.as_deref());
                 None
             }

@@ -123,12 +123,16 @@ pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a Win
             memory_min: from_it("memory.min").then_some(own.memory.min).flatten(),
             memory_max: from_it("memory.max").then_some(own.memory.max).flatten(),
             relative: RelativeLimits {
-                cpu_min: own.relative.cpu_min.filter(|_| from_it("cpu.min")),
-                cpu_max: own.relative.cpu_max.filter(|_| from_it("cpu.max")),
-                memory_min: own.relative.memory_min.filter(|_| from_it("memory.min")),
-                memory_max: own.relative.memory_max.filter(|_| from_it("memory.max")),
-                bare_memory_min: own.relative.bare_memory_min.filter(|_| from_it("memory.min")),
-                bare_memory_max: own.relative.bare_memory_max.filter(|_| from_it("memory.max")),
+                cpu_min: from_it("cpu.min").then_some(own.relative.cpu_min).flatten(),
+                cpu_max: from_it("cpu.max").then_some(own.relative.cpu_max).flatten(),
+                memory_min: from_it("memory.min").then_some(own.relative.memory_min).flatten(),
+                memory_max: from_it("memory.max").then_some(own.relative.memory_max).flatten(),
+                bare_memory_min: from_it("memory.min")
+                    .then_some(own.relative.bare_memory_min)
+                    .flatten(),
+                bare_memory_max: from_it("memory.max")
+                    .then_some(own.relative.bare_memory_max)
+                    .flatten(),
             },
         };
         (sets != Overrides::default()).then(|| (window, window.window(sets)))
@@ -198,7 +202,8 @@ pub(super) fn check(file: &File, report: &Diagnostics) {
 
 fn overlap(one: &WindowLayer, other: &WindowLayer) -> bool {
     let week = |window: &WindowLayer| window.window(Overrides::default()).in_week();
-    let (one, other) = (week(one), week(other));
+    let one = week(one);
+    let other = week(other);
     let mut pairs = one.iter().flat_map(|one| other.iter().map(move |other| (one, other)));
     pairs.any(|((from, to), (opens, closes))| from < closes && opens < to)
 }

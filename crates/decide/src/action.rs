@@ -72,7 +72,7 @@ impl Action {
 
 /// The actions in the order in which they start.
 pub(crate) fn actions(grants: &[Grant], learned: &Learned, now: Moment) -> Vec<Action> {
-    let mut actions = Vec::from_iter(grants.iter().filter_map(|g| Action::new(g, learned, now)));
+    let mut actions: Vec<_> = grants.iter().filter_map(|g| Action::new(g, learned, now)).collect();
     actions.sort_by_key(|action| action.place);
     actions
 }

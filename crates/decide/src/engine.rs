@@ -35,9 +35,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let proposals = guest::proposals(snapshot, learned, settings, pressure, now);
 
     // What the node grants. Memory comes first, because the vCPUs of a guest can follow it.
-    let mut grants = Vec::from_iter(proposals.into_iter().map(Grant::new));
+    let mut grants: Vec<_> = proposals.into_iter().map(Grant::new).collect();
     let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =
-        (grants.iter_mut()).partition(|g| g.standing().resource == Resource::Cpu);
+        grants.iter_mut().partition(|g| g.standing().resource == Resource::Cpu);
     match &mut memory {
         Ok(memory) => memory_rule::apply(&mut of_memory, memory),
         Err(why) => grant::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),

@@ -40,7 +40,7 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
     let at_best = at_best.as_ref().map(|facts| Cluster::new(facts, &[]));
     let if_resources_exist = |lost, scope| {
         let verdict = cluster.takeover(lost, scope, true);
-        let at_best = at_best.as_ref().filter(|_| verdict.lacks_mib > Mib::ZERO);
+        let at_best = if verdict.lacks_mib > Mib::ZERO { at_best.as_ref() } else { None };
         match at_best.map(|cluster| cluster.takeover(lost, scope, false)) {
             Some(best) if !best.fails() => {
                 Takeover { unknown: true, opt_in: Vec::new(), make_smaller: Vec::new(), ..verdict }
@@ -74,11 +74,11 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
         ha: takeover(lost, Scope::Ha),
         all: takeover(lost, Scope::All),
     };
-    let nodes = Vec::from_iter(facts.nodes.iter().enumerate().map(loss));
+    let nodes: Vec<_> = facts.nodes.iter().enumerate().map(loss).collect();
     let is_unknown = |guest: &&GuestFacts| {
         guest.managed && guest.kind == GuestKind::Qemu && guest.peak.is_none()
     };
-    let with_agent = (cluster.guests.iter().zip(&facts.nodes)).filter(|(_, it)| it.agent.is_ok());
+    let with_agent = cluster.guests.iter().zip(&facts.nodes).filter(|(_, it)| it.agent.is_ok());
     let guests = with_agent.flat_map(|(guests, _)| guests.iter().copied());
     let failover = Failover {
         at: facts.at,
@@ -151,7 +151,7 @@ struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     fn new(facts: &'a ClusterFacts, new_guests: &'a [GuestFacts]) -> Self {
-        let index = BTreeMap::from_iter(facts.nodes.iter().map(|node| &node.name).zip(0..));
+        let index: BTreeMap<_, _> = facts.nodes.iter().map(|node| &node.name).zip(0..).collect();
         let all = facts.guests.iter().chain(new_guests);
         Self::with_guests(facts, all.filter_map(|guest| Some((guest, *index.get(&guest.node)?))))
     }
@@ -160,7 +160,8 @@ impl<'a> Cluster<'a> {
         facts: &'a ClusterFacts,
         all: impl Iterator<Item = (&'a GuestFacts, usize)>,
     ) -> Self {
-        let (mut guests, mut ha_nodes) = (vec![Vec::new(); facts.nodes.len()], BTreeMap::new());
+        let mut guests = vec![Vec::new(); facts.nodes.len()];
+        let mut ha_nodes = BTreeMap::new();
         let mut idle = Vec::new();
         for (guest, node) in all {
             match guest.state() {
@@ -312,7 +313,10 @@ impl<'a> Cluster<'a> {
         };
         for (at, arrivals) in placement.arrivals.iter().enumerate() {
             let node = &self.facts.nodes[at];
-            let Some(size) = node.size.filter(|_| !arrivals.is_empty()) else {
+            if arrivals.is_empty() {
+                continue;
+            }
+            let Some(size) = node.size else {
                 continue;
             };
             verdict.placement.push(Arrivals {

@@ -38,7 +38,7 @@ pub fn least_memory(need: Mib) -> Mib {
 
 /// Whether the programs of `vm` lack memory. A container with much available memory waits for its page cache, which is no need.
 pub(super) fn has_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
-    let limit = vm.memory.total.get().filter(|_| vm.container.is_some());
+    let limit = if vm.container.is_some() { vm.memory.total.get() } else { None };
     let occupied = vm.memory.resident.get().unwrap_or_default().max(need.need);
     let waits_for_cache =
         limit.is_some_and(|limit| !is_little_available(occupied, limit.saturating_sub(occupied)));

@@ -140,7 +140,8 @@ impl Reader {
         vm: Option<VmId>,
         now: Moment,
     ) -> Result<Ledger, HistoryError> {
-        let (zone, prices) = (&settings.zone, &settings.ledger);
+        let zone = &settings.zone;
+        let prices = &settings.ledger;
 
         // A line covers one day for a single VM, and the whole period otherwise.
         let days = match vm {
@@ -152,7 +153,8 @@ impl Reader {
         let periods = periods(&days, last, zone).ok_or_else(|| {
             HistoryError::Query(format!("the time zone does not have the days up to {last}"))
         })?;
-        let (from, to) = (periods[0].0, periods[periods.len() - 1].1);
+        let from = periods[0].0;
+        let to = periods[periods.len() - 1].1;
         let unreadable = |why| self.unreadable(why);
         let mut rows = self.segments(vm, from, to).map_err(unreadable)?;
         // Segments of later days are from a clock that was ahead.
@@ -398,7 +400,8 @@ impl Sums {
 /// Rounds to hundredths, and a half to the even number. If each half was rounded up, the total of many lines would be
 /// too large.
 fn rounded(cost: i128) -> Money {
-    let (whole, rest) = (cost / COST, cost % COST);
+    let whole = cost / COST;
+    let rest = cost % COST;
     let up = match (rest * 2).cmp(&COST) {
         std::cmp::Ordering::Less => 0,
         std::cmp::Ordering::Equal => whole % 2,

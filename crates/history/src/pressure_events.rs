@@ -122,7 +122,7 @@ impl Episodes {
                 ends: now + UNREAD.max(calm(*kind)),
                 size,
                 largest: before.map_or(size, |it| it.largest.max(size)),
-                written: before.and_then(|it| it.written.filter(|_| size <= it.largest)),
+                written: before.filter(|it| size <= it.largest).and_then(|it| it.written),
             };
             self.open.insert((vm, resource, *kind), episode);
         }
@@ -196,9 +196,12 @@ impl Store {
     ) -> Result<(), StoreError> {
         let tx = self.db.transaction()?;
         for ((_, resource, kind), episode) in pressure_events {
-            let (seen, ends) = (episode.seen.as_millis(), episode.ends.as_millis());
+            let seen = episode.seen.as_millis();
+            let ends = episode.ends.as_millis();
             let guest = guest_id(&tx, &episode.guest, seen / 1000)?;
-            let (day, resource, kind) = (seen / 1000 / DAY, resource.key(), stored_name(*kind));
+            let day = seen / 1000 / DAY;
+            let resource = resource.key();
+            let kind = stored_name(*kind);
             tx.execute(
                 "INSERT INTO sign VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8) ON CONFLICT DO UPDATE
                     SET seen = ?5, ends = ?6, size = ?7, largest = max(largest, ?8)",
@@ -233,7 +236,8 @@ impl Reader {
             while let Some(row) = rows.next()? {
                 let (resource, kind, seen, ends, size, largest) =
                     <(String, String, i64, i64, f64, f64)>::try_from(row)?;
-                let (last, ends) = (Moment::from_millis(seen), Moment::from_millis(ends));
+                let last = Moment::from_millis(seen);
+                let ends = Moment::from_millis(ends);
                 // A later release can know more kinds, and each of them forbids a size.
                 let kind = kind.parse().unwrap_or(PressureKind::Pressure);
                 let pressure_event = |size, lasts| PressureEvent { kind, last, size, lasts };

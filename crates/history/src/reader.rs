@@ -149,7 +149,8 @@ pub(super) fn collect(
     to: i64,
     rows: &mut Vec<(i64, Row)>,
 ) -> rusqlite::Result<()> {
-    let (table, columns) = (LEVELS[level].table, LEVELS[level].columns());
+    let table = LEVELS[level].table;
+    let columns = LEVELS[level].columns();
     // The span that contains the last minute is rolled up when the next span starts.
     let closed = match level {
         0 => to,

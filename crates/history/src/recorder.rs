@@ -77,9 +77,10 @@ impl Recorder {
         let entries = Arc::new(entries);
         let mut writer = Writer::new(path);
         writer.last_read.entries = Arc::downgrade(&entries);
-        let (spent, dropped) = (Arc::clone(&writer.spent), Arc::clone(&writer.dropped));
-        let (last_read, pressure_events) =
-            (writer.last_read.clone(), Arc::clone(&writer.pressure_events));
+        let spent = Arc::clone(&writer.spent);
+        let dropped = Arc::clone(&writer.dropped);
+        let last_read = writer.last_read.clone();
+        let pressure_events = Arc::clone(&writer.pressure_events);
         let writer = thread::Builder::new()
             .name("history".to_owned())
             .spawn(move || writer.write_all(&inbox, &reports))?;
@@ -119,14 +120,14 @@ impl Recorder {
             let vm = snapshot.vms.get(&verdict.vm);
             let vm = vm.filter(|vm| vm.owner == snapshot.node);
             if let Some((vm, has)) = vm.zip(verdict.allocation.get()) {
-                let (of, pressure_events) =
-                    ((vm.id, verdict.resource), verdict.pressure_events(vm));
+                let of = (vm.id, verdict.resource);
+                let pressure_events = verdict.pressure_events(vm);
                 let is_idle =
-                    (verdict.need.get()).is_some_and(|need| 2.0 * need.value() < has.value());
+                    verdict.need.get().is_some_and(|need| 2.0 * need.value() < has.value());
                 if is_idle && verdict.resource == Resource::Memory {
                     self.episodes.note_idle(vm.id, snapshot.at);
                 }
-                (self.episodes).note(of, || vm.into(), has.value(), &pressure_events, snapshot.at);
+                self.episodes.note(of, || vm.into(), has.value(), &pressure_events, snapshot.at);
             }
         }
         self.send_pressure_events(snapshot.at);
@@ -195,7 +196,7 @@ impl Recorder {
         now: Moment,
     ) {
         let of = (guest.vmid, Resource::Memory);
-        (self.episodes).note(of, || guest.clone(), has.as_f64(), pressure_events, now);
+        self.episodes.note(of, || guest.clone(), has.as_f64(), pressure_events, now);
     }
 
     /// The pressure events that last for `resource` of `vm`.
@@ -210,7 +211,9 @@ impl Recorder {
             return;
         }
         let mut waiting = lock(&self.pressure_events);
-        if let Some(entries) = self.entries.as_ref().filter(|_| waiting.is_empty()) {
+        if waiting.is_empty()
+            && let Some(entries) = self.entries.as_ref()
+        {
             // If the queue is full, each of its entries makes the thread look for pressure events.
             let _ = entries.try_send(Entry::PressureEvents);
         }
@@ -350,13 +353,13 @@ impl RunningVm {
         // If the power state is unknown, the VM is recorded with unknown allocations.
         let is_valid = |age: Option<Duration>| runs && age.is_some_and(|age| age <= oldest);
         let cpu = vm.cpu.vcpus.clone().zip(vm.cpu.limit.clone());
-        let cpu = cpu.get().filter(|_| is_valid(cpu.age(snapshot.at)));
+        let cpu = if is_valid(cpu.age(snapshot.at)) { cpu.get() } else { None };
         let cores = cpu.map(|(vcpus, limit)| {
             let online = Cores::whole(vcpus.saturating_sub(vm.cpu.idle).max(1));
             i64::from(limit.map_or(online, |limit| limit.min(online)).as_milli())
         });
         let memory = vm.memory.allocated();
-        let memory = memory.get().filter(|_| is_valid(memory.age(snapshot.at)));
+        let memory = if is_valid(memory.age(snapshot.at)) { memory.get() } else { None };
         Some(Self {
             guest: Guest::from(vm),
             plan: own.profile.clone(),

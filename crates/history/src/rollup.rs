@@ -60,7 +60,9 @@ fn is_rolled_up(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Re
 fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()> {
     // Quarters are built from minutes. Both hours and days are built from quarters.
     let finer = &LEVELS[usize::from(level.step > 900)];
-    let (columns, table, parts) = (finer.columns(), level.table, level.parts);
+    let columns = finer.columns();
+    let table = level.table;
+    let parts = level.parts;
     let mut select = tx.prepare(&format!("SELECT {columns}, guest FROM {parts}"))?;
     let mut put = tx.prepare(&format!(
         "REPLACE INTO {table} SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13
@@ -77,7 +79,8 @@ fn roll(tx: &Transaction<'_>, level: &Level, start: i64) -> rusqlite::Result<()>
         };
         if next.is_none_or(|(guest, _)| guest != of.0) && !of.1.is_empty() {
             let Row { cpu, memory, throttled, .. } = Row::join(&of.1);
-            let (c, m) = (null_if_unmeasured(cpu.seconds), null_if_unmeasured(memory.seconds));
+            let c = null_if_unmeasured(cpu.seconds);
+            let m = null_if_unmeasured(memory.seconds);
             put.execute(params![
                 of.0,
                 start,
@@ -109,7 +112,8 @@ fn delete_old_rows(tx: &Transaction<'_>, level: &Level, now: i64) -> rusqlite::R
     let Some(keep) = level.keep else {
         return Ok(());
     };
-    let (table, limit) = (level.table, now - keep);
+    let table = level.table;
+    let limit = now - keep;
     if level.step == 60 {
         let hours = 2 * 3600;
         tx.execute(

@@ -83,7 +83,8 @@ impl Reader {
         to: Moment,
         step: Option<Duration>,
     ) -> Result<(Series, bool), HistoryError> {
-        let (from, to) = (seconds(from), seconds(to));
+        let from = seconds(from);
+        let to = seconds(to);
         let age = self.newest()?.unwrap_or(to) - from;
         let step = match step {
             Some(step) => checked_step(step, age)?,
@@ -110,7 +111,8 @@ impl Reader {
         let spans: Vec<(i64, Row)> = (0..count as i64)
             .map(|index| {
                 let parts = spans.get(&index).map_or(&[][..], Vec::as_slice);
-                let (begin, mut row) = (first + index * step, Row::join(parts));
+                let begin = first + index * step;
+                let mut row = Row::join(parts);
                 let end = to.min(begin + step);
                 // While the VM was on another node, that node knew its limits.
                 if !parts.is_empty() {
@@ -147,7 +149,8 @@ impl Series {
 
     /// The start of each span.
     pub fn times(&self) -> impl Iterator<Item = Moment> {
-        let (from, step) = (self.from.as_millis(), self.step * 1000);
+        let from = self.from.as_millis();
+        let step = self.step * 1000;
         (0..self.throttled.len() as i64).map(move |index| Moment::from_millis(from + index * step))
     }
 }

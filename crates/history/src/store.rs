@@ -152,7 +152,8 @@ impl Store {
     }
 
     fn try_add(&mut self, minutes: &[Batch], most: Mib) -> Result<(), StoreError> {
-        let (mut last, mut day_ended) = (self.last, false);
+        let mut last = self.last;
+        let mut day_ended = false;
         let tx = self.db.transaction()?;
         for batch in minutes {
             add_minute(&tx, &mut self.guests, batch)?;

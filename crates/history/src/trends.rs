@@ -111,7 +111,8 @@ impl Trends {
             if let Some((fixed, size)) = trend.fixed_size.as_mut().zip(need.size) {
                 fixed.for_95_percent = fixed.for_95_percent.min(size);
                 fixed.for_99_percent = fixed.for_99_percent.min(size);
-                (fixed.for_all, fixed.at_least) = (size, need.is_starved());
+                fixed.for_all = size;
+                fixed.at_least = need.is_starved();
                 fixed.holds_from = need.holds_from;
             }
         }
@@ -135,7 +136,8 @@ impl Reader {
         let now = seconds(now);
         let kind = match (self.guest(vm), managed) {
             (Err(HistoryError::NoSamples(_)), Some(kind)) => {
-                let (days, quarters) = (Vec::new(), Vec::new());
+                let days = Vec::new();
+                let quarters = Vec::new();
                 return Ok(TrendSamples { kind, days, quarters, assessed: None });
             }
             (known, _) => known?.1.kind,

@@ -76,7 +76,7 @@ impl OpenFile {
         let mut page = [0; COUNTERS_MAX];
         let length = self.file.read_at(&mut page, 0).ok()?;
         let text = str::from_utf8(&page[..length]).ok();
-        text.filter(|_| length < page.len()).and_then(parse)
+        if length < page.len() { text.and_then(parse) } else { None }
     }
 }
 

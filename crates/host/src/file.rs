@@ -136,7 +136,8 @@ pub fn read_lines(
     let file = File::open(path).map_err(io_error)?;
     // One byte more than the limit distinguishes a file that is too large from one that just fits.
     let mut lines = BufReader::new(file.take(LIST_MAX + 1));
-    let (mut line, mut read) = (Vec::new(), 0);
+    let mut line = Vec::new();
+    let mut read = 0;
     loop {
         line.clear();
         let bytes = lines.read_until(b'\n', &mut line).map_err(io_error)?;

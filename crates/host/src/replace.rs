@@ -47,7 +47,9 @@ pub fn write_atomic_via(
     }
     written?;
     // The new name is an entry of the directory. The file is in place, so a failure here is no failed write.
-    if let Some(directory) = path.parent().filter(|_| how.to_disk) {
+    if how.to_disk
+        && let Some(directory) = path.parent()
+    {
         let _ = fs::File::open(directory).and_then(|directory| directory.sync_all());
     }
     Ok(())

@@ -68,7 +68,8 @@ impl Threads {
     ) -> Result<T, NoAnswer> {
         let mut hasher = DefaultHasher::new();
         subject.hash(&mut hasher);
-        let (subject, at) = (hasher.finish(), Instant::now());
+        let subject = hasher.finish();
+        let at = Instant::now();
         let running = || {
             // A panic of another thread leaves the list valid.
             let mut started = lock(&self.started);

@@ -123,7 +123,9 @@ pub(super) fn convert_lxc_channels(
         ["smtp_server", "smtp_username", "smtp_password", "smtp_from"].map(&mut words);
     let port = section.value::<Number>("smtp_port");
     let to = section.list::<Words>("smtp_to");
-    if let (Some(url), Some(_)) = (&url, &token) {
+    if let Some(url) = &url
+        && let Some(_) = &token
+    {
         let mut gotify = Channel { name: "gotify", options, converter: &mut *converter };
         gotify.begin("gotify", url);
         gotify.url(Some(url));
@@ -131,7 +133,10 @@ pub(super) fn convert_lxc_channels(
     } else if let Some(url) = &url {
         left_out(url, "gotify_token", converter);
     }
-    if let (Some(server), Some(_), Some(_)) = (&server, &user, &password) {
+    if let Some(server) = &server
+        && let Some(_) = &user
+        && let Some(_) = &password
+    {
         let mut mail = Channel { name: "mail", options, converter: &mut *converter };
         mail.begin("smtp", server);
         mail.text("server", Some(server));

@@ -135,11 +135,13 @@ pub(super) fn convert(
     converter: &mut Converter,
 ) {
     new_rule(converter);
-    let (mut tiers, mut ignored) = (Vec::new(), Vec::new());
+    let mut tiers = Vec::new();
+    let mut ignored = Vec::new();
     // YAML does not read `null` as a name.
     let mut profiles = BTreeSet::from(["default", IMPORTED, "null"].map(str::to_owned));
     for (name, section) in root.subsections::<Words>("NAME", SECTIONS) {
-        let (line, name) = (name.place.line, name.value.0.as_str());
+        let line = name.place.line;
+        let name = name.value.0.as_str();
         if is_for_all(name) {
             ignored.extend(for_all(section.secret(), name, options, converter));
         } else if let Some(tier) = name.strip_prefix(TIER) {
@@ -173,7 +175,7 @@ pub(super) fn convert(
         selected.remove(&id.value);
     }
     assign_tiers(&tiers, &selected, converter);
-    select(&Vec::from_iter(selected), &ignored, converter);
+    select(&selected.into_iter().collect::<Vec<_>>(), &ignored, converter);
 }
 
 /// Each container of each tier, with the profile of the tier.
@@ -298,7 +300,8 @@ fn assign_tiers(tiers: &[Tier], selected: &BTreeSet<VmId>, converter: &mut Conve
         if has_settings && as_profiles {
             converter.draft.inherit(FOR_ALL, &key);
         }
-        let (mut owners, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut owners = Vec::new();
+        let mut seen = BTreeSet::new();
         for id in containers.iter().filter(|id| seen.insert(id.value)) {
             let unused = if !selected.contains(&id.value) {
                 "is in ignore_lxc, or is not a container of this node"
@@ -394,7 +397,7 @@ fn select(selected: &[VmId], ignored: &[Spanned<VmId>], converter: &mut Converte
     }
     if let Some(first) = ignored.first() {
         let ids: BTreeSet<VmId> = ignored.iter().map(|id| id.value).collect();
-        let ids = listed(&Vec::from_iter(ids), VmId::to_string);
+        let ids = listed(&ids.into_iter().collect::<Vec<_>>(), VmId::to_string);
         converter.draft.add(Value::new("select.exclude", ids, from(first)));
     }
 }

@@ -145,7 +145,8 @@ pub(super) fn memory_text(number: &Number) -> String {
 }
 
 fn limits(root: &mut Section<'_>, converter: &mut Converter) {
-    let (owner, mut converted) = ("profiles.imported", BTreeSet::new());
+    let owner = "profiles.imported";
+    let mut converted = BTreeSet::new();
     let mut section = root.section("scaling_limits");
     converter.limits(&mut section, OLD_LIMITS, owner, &mut converted);
     section.finish();
@@ -154,7 +155,10 @@ fn limits(root: &mut Section<'_>, converter: &mut Converter) {
 
     // The built-in limits are not converted: they would shrink each larger VM, and plug DIMMs into each smaller one.
     for ((old, new), built_in) in OLD_LIMITS.into_iter().zip(LIMITS).zip(BUILT_IN_LIMITS) {
-        let Some((before, now)) = built_in.filter(|_| !converted.contains(new)) else {
+        if converted.contains(new) {
+            continue;
+        }
+        let Some((before, now)) = built_in else {
             continue;
         };
         converter.lines.push(Line {

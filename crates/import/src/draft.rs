@@ -171,7 +171,7 @@ impl Draft {
             is_inherited: true,
             ..value.clone()
         });
-        let copies = Vec::from_iter(copies.filter(|copy| !self.has(&copy.key)));
+        let copies: Vec<_> = copies.filter(|copy| !self.has(&copy.key)).collect();
         self.values.extend(copies);
     }
 

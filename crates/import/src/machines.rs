@@ -179,7 +179,8 @@ fn other_host(
 
 /// Converts a VM of this node. Returns whether the VM is managed.
 fn convert_one(machine: &mut Machine<'_>, converter: &mut Converter) -> bool {
-    let (id, section) = (machine.id.value, &mut machine.section);
+    let id = machine.id.value;
+    let section = &mut machine.section;
     let mut on = |key| section.value::<Flag>(key).is_some_and(|flag| flag.value.0);
     let [enabled, cpu, ram] = ["scaling_enabled", "cpu_scaling", "ram_scaling"].map(&mut on);
     let mut thresholds = section.section("thresholds");
@@ -224,7 +225,9 @@ fn own_thresholds(section: &mut Section<'_>, owner: &str, converter: &mut Conver
         for (key, flat) in ["high", "low"].into_iter().zip(flat) {
             let flat = section.value::<Number>(flat);
             let nested = nested.value::<Number>(key);
-            if let (Some(flat), Some(nested)) = (&flat, &nested) {
+            if let Some(flat) = &flat
+                && let Some(nested) = &nested
+            {
                 let why = format!("{} is used", flat.path);
                 converter.line(nested.place.line, LineResult::LeftOut, &nested.path, why);
             }

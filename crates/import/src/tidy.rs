@@ -16,7 +16,9 @@ const ALSO_AT_THE_TOP: [&str; 7] =
     [IGNORED, "gotify_", "smtp_", "uptime_kuma_", "ssh_", "proxmox_", "use_remote_proxmox"];
 
 pub(super) fn tidy(mut root: Node, tool: OldTool, converter: &mut Converter) -> Node {
-    if let (OldTool::Containers, Value::Map(entries)) = (tool, &mut root.value) {
+    if let OldTool::Containers = tool
+        && let Value::Map(entries) = &mut root.value
+    {
         join_defaults(entries);
     }
     tidy_node(&mut root, converter);
@@ -25,7 +27,9 @@ pub(super) fn tidy(mut root: Node, tool: OldTool, converter: &mut Converter) -> 
 
 /// Joins the sections for all containers, and their keys at the top level, into the first of these sections.
 fn join_defaults(entries: &mut Vec<Entry>) {
-    let (mut first, mut inside, mut outside) = (None, Vec::new(), Vec::new());
+    let mut first = None;
+    let mut inside = Vec::new();
+    let mut outside = Vec::new();
     for mut entry in take(entries) {
         let is_outside = ALSO_AT_THE_TOP.iter().any(|key| entry.key.starts_with(key));
         match &mut entry.value.value {
@@ -77,7 +81,8 @@ fn each_key_once(entries: Vec<Entry>, converter: &mut Converter) -> Vec<Entry> {
             kept.push(entry);
             continue;
         };
-        let (line, later) = (earlier.place.line, entry.place.line);
+        let line = earlier.place.line;
+        let later = entry.place.line;
         match (&mut earlier.value.value, &mut entry.value.value) {
             (Value::List(all), Value::List(more)) if entry.key == IGNORED => {
                 all.append(more);

@@ -71,7 +71,7 @@ fn vcpus(vm: &VmView) -> MethodState {
     MethodState {
         method: Method::Vcpus,
         capability: vm.can.vcpus.clone(),
-        position: (cpu.vcpus.as_ref()).map(|vcpus| Amount::vcpus(*vcpus)),
+        position: cpu.vcpus.as_ref().map(|vcpus| Amount::vcpus(*vcpus)),
         allocation: both.map(|_| Amount::vcpus(running)),
         reach: Amount::vcpus(cpu.most_vcpus.max(plugged)),
         stops: Stops::Every(Cores::whole(1).into()),
@@ -145,7 +145,7 @@ fn balloon(vm: &VmView) -> MethodState {
         position: balloon_position(vm).map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
         reach: Amount::Memory(
-            (total.min(vm.memory.configured).saturating_sub(offline_dimms)).max(has),
+            total.min(vm.memory.configured).saturating_sub(offline_dimms).max(has),
         ),
         stops: Stops::Every(BALLOON_GRAIN.into()),
         grow_at_most: None,
@@ -157,14 +157,15 @@ fn balloon(vm: &VmView) -> MethodState {
 
 /// The balloon, continued by the device.
 fn virtio_mem(vm: &VmView) -> MethodState {
-    let (memory, balloon) = (&vm.memory, balloon(vm));
+    let memory = &vm.memory;
+    let balloon = balloon(vm);
     let all = memory.total.get().unwrap_or(memory.configured);
     // pvestatd would squeeze a grown guest, and a smaller pending `memory` can keep the balloon from being emptied.
     let may_plug = matches!(vm.can.virtio_mem, Some(Capability::Now { .. }))
         && !memory.auto_ballooning().can_lower()
         && memory.offline.is_none_or(|offline| offline == Mib::ZERO)
         && balloon.reach.value() >= all.as_f64();
-    let device = memory.virtio_mem.filter(|_| may_plug);
+    let device = if may_plug { memory.virtio_mem } else { None };
     MethodState {
         method: Method::VirtioMem,
         position: balloon_position(vm).map(|size| Amount::Memory(size + memory.plugged_growth())),
@@ -201,7 +202,7 @@ fn dimms(vm: &VmView) -> MethodState {
     let most_back = stops.steps_down(has.into(), DIMMS_AT_A_TIME);
 
     // DIMMs do not replace memory that stays in the balloon.
-    let stuck_balloon = pending_memory_below(vm, total).filter(|_| in_balloon > Mib::ZERO);
+    let stuck_balloon = if in_balloon > Mib::ZERO { pending_memory_below(vm, total) } else { None };
     MethodState {
         method: Method::Dimm,
         capability: vm.can.dimm.clone(),

@@ -44,9 +44,10 @@ impl Exporter {
     /// for its end.
     pub fn export(&mut self, state: Option<Arc<State>>, settings: &MetricsSettings) {
         let is_due = self.began.is_none_or(|began| began.elapsed() >= EVERY);
-        let (true, Some(state)) = (is_due, state) else {
+        if !is_due {
             return;
-        };
+        }
+        let Some(state) = state else { return };
         if !(settings.textfile || settings.pve_servers || self.has_file) {
             return;
         }
@@ -63,12 +64,14 @@ impl Exporter {
         // The task owns the counts while it runs, and returns them with its failures.
         self.began = Some(Instant::now());
         let had_file = std::mem::replace(&mut self.has_file, settings.textfile);
-        let (layout, settings) = (self.layout.clone(), settings.clone());
+        let layout = self.layout.clone();
+        let settings = settings.clone();
         let mut counts = std::mem::take(&mut self.counts);
         self.turn.start(async move {
             let mut failures = Vec::new();
             if settings.textfile {
-                let (state, layout) = (Arc::clone(&state), layout.clone());
+                let state = Arc::clone(&state);
+                let layout = layout.clone();
                 let written = tokio::task::spawn_blocking(move || {
                     counts.update(&layout.data_dir());
                     let path = layout.metrics_file();

@@ -31,7 +31,8 @@ type Labels = Vec<(&'static str, String)>;
 
 impl Collector for Families {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let (state, out) = (&*self.state, &mut encoder);
+        let state = &*self.state;
+        let out = &mut encoder;
         agent(state, out)?;
         figures(state, out)?;
         problems(state, out)?;
@@ -51,13 +52,14 @@ impl Collector for Families {
             }
         }
         guests(state, out)?;
-        (state.failover.iter()).try_for_each(|answer| failover(answer, out))?;
+        state.failover.iter().try_for_each(|answer| failover(answer, out))?;
         state.report.iter().try_for_each(|report| needs(report, out))
     }
 }
 
 fn agent(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
-    let (version, node) = (state.agent.version.clone(), state.node.to_string());
+    let version = state.agent.version.clone();
+    let node = state.node.to_string();
     let build = vec![("version", version), ("node", node)];
     out.encode_descriptor("build", "The agent and its node", None, MetricType::Info)?
         .encode_info(&build)?;
@@ -243,7 +245,7 @@ fn needs(report: &NeedReport, out: &mut DescriptorEncoder<'_>) -> Result<(), Err
 
     let mut family = |name: &str, help: &str, value: &dyn Fn(&GuestNeed) -> Option<f64>| {
         let values =
-            (report.guests.iter()).map(|guest| (vec![id(guest.kind, guest.vmid)], value(guest)));
+            report.guests.iter().map(|guest| (vec![id(guest.kind, guest.vmid)], value(guest)));
         gauge(out, &format!("report_{name}"), help, values)
     };
     let help = "Memory that the node would get back at the recommended size";

@@ -28,7 +28,9 @@ pub(super) fn parse(text: &str) -> Vec<Server> {
     let mut servers: Vec<Server> = Vec::new();
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
         // A line `TYPE: ID` starts a server. Indented lines are its options; an option without a value means 1.
-        if let (true, Some(server)) = (line.starts_with([' ', '\t']), servers.last_mut()) {
+        if line.starts_with([' ', '\t'])
+            && let Some(server) = servers.last_mut()
+        {
             let (key, value) =
                 line.trim().split_once(char::is_whitespace).unwrap_or((line.trim(), "1"));
             server.options.insert(key.to_owned(), value.trim().to_owned());
@@ -51,7 +53,8 @@ impl Server {
 
     /// The reason why the agent cannot send metrics to this server, if it cannot.
     pub(super) fn skipped(&self) -> Option<String> {
-        let (id, kind) = (sanitize(&self.id, 40), sanitize(&self.kind, 40));
+        let id = sanitize(&self.id, 40);
+        let kind = sanitize(&self.kind, 40);
         (kind != "influxdb").then(|| {
             format!("the metric server {id} gets no metrics: the agent sends to InfluxDB servers only, and this is a {kind} server")
         })
@@ -59,8 +62,8 @@ impl Server {
 
     /// The host and the port, with an IPv6 address in brackets.
     fn address(&self) -> String {
-        let (host, port) =
-            (self.get("server").unwrap_or_default(), self.get("port").unwrap_or("8089"));
+        let host = self.get("server").unwrap_or_default();
+        let port = self.get("port").unwrap_or("8089");
         if host.contains(':') && !host.starts_with('[') {
             format!("[{host}]:{port}")
         } else {
@@ -150,7 +153,9 @@ pub(super) fn lines(state: &State) -> String {
             "" => String::new(),
             name => format!(",host={}", tag(name)),
         };
-        let (kind, id, node) = (vm.kind.key(), vm.vmid, &vm.node);
+        let kind = vm.kind.key();
+        let id = vm.vmid;
+        let node = &vm.node;
         let at = state.at.as_millis();
         let fields = fields.join(",");
         text += &format!(

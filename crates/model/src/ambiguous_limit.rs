@@ -48,8 +48,9 @@ impl AmbiguousLimit {
         let check = |is_max, limit: Option<Cores>| {
             Self::new(is_max, limit.filter(is_far_above)?.floor().into())
         };
-        check(true, max.filter(|_| relative.cpu_max.is_none()))
-            .or(check(false, min.filter(|_| relative.cpu_min.is_none())))
+        let of_max = if relative.cpu_max.is_none() { check(true, max) } else { None };
+        let of_min = if relative.cpu_min.is_none() { check(false, min) } else { None };
+        of_max.or(of_min)
     }
 }
 
@@ -78,29 +79,39 @@ impl AmbiguousLimits {
             found.memory = found.memory.or(AmbiguousLimit::of_memory(bare, size.most_memory()));
         }
         Self {
-            cpu: found.cpu.filter(|_| own.cpu.method != CpuMethod::Off),
-            memory: found.memory.filter(|_| own.memory.method != MemoryMethod::Off),
+            cpu: if own.cpu.method != CpuMethod::Off { found.cpu } else { None },
+            memory: if own.memory.method != MemoryMethod::Off { found.memory } else { None },
         }
     }
 
     /// Switches these resources off in `own`, and removes their limits.
     pub(super) fn switch_off(self, own: &mut VmSettings) {
         if self.cpu.is_some() {
-            (own.ambiguous.cpu, own.cpu.method) = (self.cpu, CpuMethod::Off);
-            (own.cpu.min, own.cpu.max) = (None, None);
-            (own.relative.cpu_min, own.relative.cpu_max) = (None, None);
+            own.ambiguous.cpu = self.cpu;
+            own.cpu.method = CpuMethod::Off;
+            own.cpu.min = None;
+            own.cpu.max = None;
+            own.relative.cpu_min = None;
+            own.relative.cpu_max = None;
             for sets in own.schedule.iter_mut().map(|window| &mut window.sets) {
-                (sets.cpu_min, sets.cpu_max) = (None, None);
-                (sets.relative.cpu_min, sets.relative.cpu_max) = (None, None);
+                sets.cpu_min = None;
+                sets.cpu_max = None;
+                sets.relative.cpu_min = None;
+                sets.relative.cpu_max = None;
             }
         }
         if self.memory.is_some() {
-            (own.ambiguous.memory, own.memory.method) = (self.memory, MemoryMethod::Off);
-            (own.memory.min, own.memory.max) = (None, None);
-            (own.relative.memory_min, own.relative.memory_max) = (None, None);
+            own.ambiguous.memory = self.memory;
+            own.memory.method = MemoryMethod::Off;
+            own.memory.min = None;
+            own.memory.max = None;
+            own.relative.memory_min = None;
+            own.relative.memory_max = None;
             for sets in own.schedule.iter_mut().map(|window| &mut window.sets) {
-                (sets.memory_min, sets.memory_max) = (None, None);
-                (sets.relative.memory_min, sets.relative.memory_max) = (None, None);
+                sets.memory_min = None;
+                sets.memory_max = None;
+                sets.relative.memory_min = None;
+                sets.relative.memory_max = None;
             }
         }
     }

@@ -202,7 +202,8 @@ impl AdminLimits {
             let max = max.filter(|max| limits.max.is_some_and(|new| new != *max));
             min.or(max).map(|_| RequestedLimits { min, max })
         }
-        let (relative, method) = (&own.relative, own.cpu.method);
+        let relative = &own.relative;
+        let method = own.cpu.method;
         Self {
             cpu: replaced(
                 self.cpu,
@@ -214,7 +215,8 @@ impl AdminLimits {
                 Bound::join(own.memory.min, relative.memory_min),
                 Bound::join(own.memory.max, relative.memory_max),
             ),
-            cpu_method: (self.cpu_method)
+            cpu_method: self
+                .cpu_method
                 .filter(|new| *new != method && method != CpuMethod::Auto)
                 .map(|_| method),
         }
@@ -279,7 +281,8 @@ impl VmSettings {
             own.cpu.method = CpuMethod::Vcpus;
         }
         ambiguous.switch_off(&mut own);
-        let (cpu, memory) = (&mut own.cpu, &mut own.memory);
+        let cpu = &mut own.cpu;
+        let memory = &mut own.memory;
         own.relative.fill(
             configured,
             [&mut cpu.min, &mut cpu.max],

@@ -48,9 +48,12 @@ impl Hint {
 
     /// The hints for `resource` of `vm` that are valid at `now`, smallest first.
     pub fn valid_by_size(hints: &[Self], vm: VmId, resource: Resource, now: Moment) -> Vec<&Self> {
-        let mut valid = Vec::from_iter(hints.iter().filter(|hint| {
-            hint.vm == vm && hint.at_least.resource() == resource && hint.until > now
-        }));
+        let mut valid: Vec<_> = hints
+            .iter()
+            .filter(|hint| {
+                hint.vm == vm && hint.at_least.resource() == resource && hint.until > now
+            })
+            .collect();
         valid.sort_by(|a, b| a.at_least.value().total_cmp(&b.at_least.value()));
         valid
     }

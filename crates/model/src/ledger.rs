@@ -88,7 +88,10 @@ impl Budget {
         let periods =
             [(self.per_month, spent.month, Per::Month), (self.per_day, spent.day, Per::Day)];
         periods.into_iter().find_map(|(budget, since, per)| {
-            let budget = budget.filter(|_| since.until > now)?;
+            if since.until <= now {
+                return None;
+            }
+            let budget = budget?;
             let (used, hour, unit) = match resource {
                 Resource::Cpu => (since.used.core_ms, 3_600_000, BudgetUnit::CoreHour),
                 Resource::Memory => (since.used.mib_s, 1024 * 3600, BudgetUnit::GibHour),

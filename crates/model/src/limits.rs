@@ -38,9 +38,9 @@ impl Limits {
     /// The options that `prepare` has set raise no minimum.
     pub fn new(settings: &VmSettings, configured: &ConfiguredOptions) -> Self {
         let settings = &*settings.for_guest(configured);
-        let cpu_max = (settings.cpu.max).unwrap_or_else(|| default_cpu_max(settings, configured));
+        let cpu_max = settings.cpu.max.unwrap_or_else(|| default_cpu_max(settings, configured));
         let memory_max =
-            (settings.memory.max).unwrap_or_else(|| default_memory_max(settings, configured));
+            settings.memory.max.unwrap_or_else(|| default_memory_max(settings, configured));
         let base = base_of_minimum(configured, settings);
         // A guest that is configured below the quarter keeps its size.
         let least = Mib(base.memory.0 / 4)
@@ -143,7 +143,7 @@ fn default_cpu_max(settings: &VmSettings, configured: &ConfiguredOptions) -> Cor
         return all;
     }
     let moves_limit = matches!(settings.cpu.method, CpuMethod::Auto | CpuMethod::Cpulimit);
-    let limit = configured.cpulimit.filter(|_| moves_limit);
+    let limit = if moves_limit { configured.cpulimit } else { None };
     let size = configured.cpu_size().unwrap_or(all).min(limit.unwrap_or(all));
     size.max(settings.cpu.min.unwrap_or(size)).min(all)
 }
@@ -162,7 +162,8 @@ fn default_memory_max(settings: &VmSettings, configured: &ConfiguredOptions) -> 
 fn base_of_minimum(configured: &ConfiguredOptions, settings: &VmSettings) -> ConfiguredOptions {
     let mut configured = configured.unprepared();
     if settings.relative.memory_max.is_some() && configured.shares == Some(0) {
-        (configured.memory, configured.balloon) = (configured.most_memory(), None);
+        configured.memory = configured.most_memory();
+        configured.balloon = None;
     }
     configured
 }

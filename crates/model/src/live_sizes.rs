@@ -107,11 +107,10 @@ impl LiveSizes {
     /// The size that `change` sets without a command: each move of a balloon, and each scale-up of a container's memory.
     /// The shrink of a container is watched, and needs `pct`.
     pub fn live_size(&self, change: &Change) -> Option<LiveSize> {
-        let (Method::Balloon | Method::VirtioMem | Method::Limit, Amount::Memory(size)) =
-            (change.method, change.to)
-        else {
+        let (Method::Balloon | Method::VirtioMem | Method::Limit) = change.method else {
             return None;
         };
+        let Amount::Memory(size) = change.to else { return None };
         let Change { vm, method, .. } = *change;
         let is_lasting = if change.grows() {
             self.configured.get(&vm).is_none_or(|configured| size > *configured)

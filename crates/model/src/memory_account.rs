@@ -79,7 +79,7 @@ impl MemoryAccount {
     /// The most that `vm` can take without asking, so that all other VMs still get their [`Self::peaks`]. A VM that `deflates` on OOM keeps
     /// such memory for as long as it needs it, so it must also leave enough for each VM that an admin may start.
     pub fn left_for(&self, vm: VmId, deflates: bool) -> Mib {
-        let stopped = self.stopped.iter().filter(|_| deflates);
+        let stopped = deflates.then_some(&self.stopped).into_iter().flatten();
         let others = self.peaks.iter().chain(stopped).filter(|(other, _)| **other != vm);
         (self.capacity - others.map(|(_, peak)| Size::from(*peak)).sum()).max(Size::ZERO).to_mib()
     }
@@ -140,9 +140,10 @@ impl MemoryAccount {
     /// largest ones, and as the last one the smallest that is enough.
     pub fn shortfall(&self) -> (Mib, Vec<VmId>) {
         let lacks = (-self.free).max(Size::ZERO).to_mib();
-        let mut vms = Vec::from_iter(self.vms.iter().map(|(vm, size)| (*size, *vm)));
+        let mut vms: Vec<_> = self.vms.iter().map(|(vm, size)| (*size, *vm)).collect();
         vms.sort();
-        let (mut left, mut to_move) = (lacks, Vec::new());
+        let mut left = lacks;
+        let mut to_move = Vec::new();
         while left > Mib::ZERO && !vms.is_empty() {
             let enough = vms.iter().position(|(size, _)| *size >= left);
             let (size, vm) = vms.remove(enough.unwrap_or(vms.len() - 1));

@@ -157,7 +157,7 @@ impl Method {
                 balloon.unwrap_or(own.memory).min(own.memory).into()
             }
             Self::Limit => own.memory.into(),
-            Self::Cores => (own.cores).map_or(Size::INFINITE, |cores| Cores::whole(cores).into()),
+            Self::Cores => own.cores.map_or(Size::INFINITE, |cores| Cores::whole(cores).into()),
             // Programs in a container do not see its CPU limit.
             Self::ContainerCpuLimit => Size::ZERO,
         }

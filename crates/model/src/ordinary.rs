@@ -57,9 +57,8 @@ impl Reason {
         else {
             return false;
         };
-        let (Amount::Memory(limit), Some(Amount::Memory(need))) = (*limit, need) else {
-            return false;
-        };
+        let Amount::Memory(limit) = *limit else { return false };
+        let Some(Amount::Memory(need)) = need else { return false };
         let with_margin = need + memory_margin(need, limit) + Mib(1);
         wants.value() <= with_margin.as_f64().max(limit.as_f64() * (1.0 + TOLERANCE))
             && need.as_f64() <= limit.as_f64() * (1.0 - TOLERANCE)

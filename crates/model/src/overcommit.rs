@@ -45,7 +45,8 @@ impl Overcommit {
 impl fmt::Display for Overcommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |size| (self.ratio(size) * 100.0).round() / 100.0;
-        let (ratio, safe) = (shown(self.configured_mib), shown(self.safe_mib));
+        let ratio = shown(self.configured_mib);
+        let safe = shown(self.safe_mib);
         if ratio > 1.0 {
             write!(f, "Overcommitted {ratio:.2} times")?;
         } else {

@@ -279,7 +279,8 @@ impl NeedReport {
     /// Sets the figures about overcommit of `node`, from the `capacity` in the state of its agent.
     pub fn set_overcommit(&mut self, node: &NodeName, capacity: Option<crate::MemoryCapacity>) {
         self.overcommit.retain(|it| it.node != *node);
-        let (node, figures) = (node.clone(), capacity.and_then(|capacity| capacity.overcommit));
+        let node = node.clone();
+        let figures = capacity.and_then(|capacity| capacity.overcommit);
         self.overcommit.extend(figures.map(|memory| NodeOvercommit { node, memory }));
         self.overcommit.sort_by(|a, b| a.node.cmp(&b.node));
     }
@@ -314,7 +315,7 @@ impl NeedReport {
             };
             (urgency, Reverse((guest.freed_mib, guest.excess())), guest.vmid)
         });
-        let running = || (self.guests.iter()).filter(|g| g.verdict != SizeVerdict::Stopped);
+        let running = || self.guests.iter().filter(|g| g.verdict != SizeVerdict::Stopped);
         self.totals = NeedTotals {
             guests: self.guests.len(),
             starved: self.count(SizeVerdict::Starved),

@@ -268,7 +268,8 @@ impl Window {
             return None;
         }
         let ends = if self.to > self.from { date } else { date.tomorrow().ok()? };
-        let (opens, closes) = (zone.on(date, self.from)?, zone.on(ends, self.to)?);
+        let opens = zone.on(date, self.from)?;
+        let closes = zone.on(ends, self.to)?;
         (opens < closes).then_some((opens, closes))
     }
 

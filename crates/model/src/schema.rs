@@ -28,8 +28,8 @@ pub fn shaped_like(example: &Value) -> Value {
             let shapes = fields.iter().map(|(key, of)| (key, shaped_like(of)));
             json!({
                 "type": "object",
-                "properties": BTreeMap::from_iter(shapes),
-                "required": Vec::from_iter(fields.keys()),
+                "properties": shapes.collect::<BTreeMap<_, _>>(),
+                "required": fields.keys().collect::<Vec<_>>(),
             })
         }
         Value::Number(number) if number.is_f64() => json!({ "type": "number" }),

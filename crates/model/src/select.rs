@@ -219,7 +219,8 @@ impl Select {
 
 /// Whether `text` matches `pattern`: `*` matches any bytes, `?` matches one.
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     // The position of the last `*`, and the end of the text that it matches.
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
@@ -234,7 +235,8 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
                     return false;
                 };
                 star = Some((at, taken + 1));
-                (p, t) = (at + 1, taken + 1);
+                p = at + 1;
+                t = taken + 1;
             }
         }
     }

@@ -56,13 +56,15 @@ pub fn is_worth_a_cut(resource: Resource, size: f64, smaller: f64) -> bool {
 
 /// The smallest size from `mib` on at which a DIMM ends. A VM with memory hotplug accepts no other size.
 fn in_whole_dimms(mib: u64) -> u64 {
-    let (mut start, mut dimm) = (VM_LEAST.0, VM_STEP.0);
+    let mut start = VM_LEAST.0;
+    let mut dimm = VM_STEP.0;
     loop {
         let end = start.saturating_add(dimm.saturating_mul(DIMMS_OF_A_SIZE));
         if mib <= end {
             return start.saturating_add(round_up(mib.saturating_sub(start), dimm));
         }
-        (start, dimm) = (end, dimm * 2);
+        start = end;
+        dimm = dimm * 2;
     }
 }
 

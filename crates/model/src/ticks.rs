@@ -82,7 +82,8 @@ impl Schedule {
     /// Starts the changes of `plan` in their order: at most one for each guest, and none for a guest on which a command is
     /// working. A change that needs no command always starts, unless it is a lasting shrink. The verdict of a postponed change gets the reason.
     pub fn begin_changes(&mut self, plan: &mut Plan, runner: &mut impl Runner) {
-        (self.postponed, self.has_news) = (None, false);
+        self.postponed = None;
+        self.has_news = false;
         for change in plan.changes.clone() {
             let is_busy = runner.is_reserved(change.vm) || runner.is_changing(change.vm);
             let may_wait = |live: &LiveSize| live.is_lasting && !change.grows();

@@ -124,7 +124,8 @@ impl<T: Ord + Copy> UserLimit<T> {
             let (asked, Span { least, most }) = asked.zip(allowed)?;
             Some(asked.max(least).min(most))
         };
-        let (min, max) = (within(self.min, allow.min), within(self.max, allow.max));
+        let min = within(self.min, allow.min);
+        let max = within(self.max, allow.max);
         let limit = Self { min, max, ..self.clone() };
         (min.is_some() || max.is_some()).then_some(limit)
     }
@@ -168,7 +169,7 @@ impl UserSettings {
         let mut valid = self.clone();
         valid.hints.retain(|hint| hint.until > now);
         valid.limits = self.limits.valid_at(now);
-        (valid.requests).retain(|(at, _)| now.since(*at) <= KEY_LIFETIME);
+        valid.requests.retain(|(at, _)| now.since(*at) <= KEY_LIFETIME);
         valid
     }
 
@@ -193,16 +194,20 @@ impl VmSettings {
     pub fn with_limits(&self, users: &UserLimits) -> Cow<'_, Self> {
         let UserLimits { cpu, memory, admin, chosen, .. } = users.allowed(&self.allow);
         let mut settings = self.with_admin_limits(admin);
-        if let Some(chosen) = chosen.filter(|_| self.chosen != Chosen::ByName) {
+        if self.chosen != Chosen::ByName
+            && let Some(chosen) = chosen
+        {
             settings.to_mut().chosen = chosen;
         }
         if let Some(limit) = cpu {
             let cpu = &mut settings.to_mut().cpu;
-            (cpu.min, cpu.max) = (limit.min.or(cpu.min), limit.max.or(cpu.max));
+            cpu.min = limit.min.or(cpu.min);
+            cpu.max = limit.max.or(cpu.max);
         }
         if let Some(limit) = memory {
             let memory = &mut settings.to_mut().memory;
-            (memory.min, memory.max) = (limit.min.or(memory.min), limit.max.or(memory.max));
+            memory.min = limit.min.or(memory.min);
+            memory.max = limit.max.or(memory.max);
         }
         settings
     }

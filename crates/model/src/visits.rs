@@ -327,9 +327,8 @@ impl Guest {
     }
 
     fn is_rise(&self, need: &MemoryNeed) -> bool {
-        let (Some(decided), Some(available)) = (self.decided_need, need.available) else {
-            return false;
-        };
+        let Some(decided) = self.decided_need else { return false };
+        let Some(available) = need.available else { return false };
         let step = need.need.saturating_sub(decided);
         // Memory that is on its way counts, because a higher target makes no balloon faster.
         let left = available.max(self.target.saturating_sub(need.need));

@@ -156,7 +156,8 @@ impl Week {
         let mut week = Self { from: now - WEEK, ..Self::default() };
         // After a migration, two parts can have the same guest. The newer one counts.
         parts.sort_by_key(|part| Reverse(part.at));
-        let (mut seen, mut starved) = (BTreeSet::new(), BTreeSet::new());
+        let mut seen = BTreeSet::new();
+        let mut starved = BTreeSet::new();
         for part in parts {
             week.nodes.extend(part.guests.map(|_| part.node));
             week.guests += part.guests.unwrap_or(0);
@@ -169,7 +170,7 @@ impl Week {
             }
             for vm in part.more_starved.into_iter().filter(|vm| seen.insert(*vm)) {
                 starved.insert(vm);
-                (week.more_newly_starved).extend((!known.contains(&vm)).then_some(vm));
+                week.more_newly_starved.extend((!known.contains(&vm)).then_some(vm));
             }
             week.memory.add(part.memory);
             week.scale_ups.add(part.scale_ups);
@@ -179,7 +180,7 @@ impl Week {
         week.newly_starved.sort_by_key(StarvedGuest::rank);
         let described = week.newly_starved.len().min(MOST_STARVED);
         let rest = week.newly_starved.drain(described..);
-        (week.more_newly_starved).extend(rest.map(|it| it.guest.vmid));
+        week.more_newly_starved.extend(rest.map(|it| it.guest.vmid));
         week.more_newly_starved.sort();
         (week, starved)
     }
@@ -200,11 +201,11 @@ impl SpareMemory {
         self.freed_mib = self.freed_mib + other.freed_mib;
         self.provisional_mib = self.provisional_mib + other.provisional_mib;
         for guest in other.largest {
-            if (self.largest.iter()).all(|it| it.guest.vmid != guest.guest.vmid) {
+            if self.largest.iter().all(|it| it.guest.vmid != guest.guest.vmid) {
                 self.largest.push(guest);
             }
         }
-        (self.largest).sort_by_key(|it| (Reverse((it.freed_mib, it.has_mib)), it.guest.vmid));
+        self.largest.sort_by_key(|it| (Reverse((it.freed_mib, it.has_mib)), it.guest.vmid));
         self.largest.truncate(MOST_LISTED);
     }
 }
@@ -215,7 +216,7 @@ impl ScaleUps {
         self.count += other.count;
         self.vmids.extend(other.vmids);
         for grown in other.most {
-            let same = (self.most.iter_mut()).find(|it| it.guest.vmid == grown.guest.vmid);
+            let same = self.most.iter_mut().find(|it| it.guest.vmid == grown.guest.vmid);
             match same {
                 Some(same) => {
                     same.count += grown.count;
@@ -224,7 +225,7 @@ impl ScaleUps {
                 None => self.most.push(grown),
             }
         }
-        (self.most).sort_by_key(|it| (Reverse(it.count), it.guest.vmid));
+        self.most.sort_by_key(|it| (Reverse(it.count), it.guest.vmid));
         self.most.truncate(MOST_LISTED);
     }
 }
@@ -232,7 +233,7 @@ impl ScaleUps {
 impl GrownGuest {
     /// Notes that the guest grew to `size`.
     fn reach(&mut self, size: Amount) {
-        let same = (self.up_to.iter_mut()).find(|it| it.resource() == size.resource());
+        let same = self.up_to.iter_mut().find(|it| it.resource() == size.resource());
         match same {
             Some(largest) if largest.value() < size.value() => *largest = size,
             Some(_) => {}

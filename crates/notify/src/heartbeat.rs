@@ -57,7 +57,8 @@ impl Heartbeat {
     pub(super) async fn run(self, shared: Weak<NotifierContext>) {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut failures, mut failing_since) = (0_u32, None);
+        let mut failures = 0_u32;
+        let mut failing_since = None;
         let what = Problem::from(WHAT.to_owned());
         loop {
             let now = ticks.tick().await;
@@ -73,17 +74,20 @@ impl Heartbeat {
             else {
                 let ended = lock(&shared.heartbeat_outage).note_success(now);
                 if let Some(after) = ended {
-                    let (what, why) = (what.clone(), None);
+                    let what = what.clone();
+                    let why = None;
                     report(shared, EventKind::Recovered { what, after, why }).await;
                 }
-                (failures, failing_since) = (0, None);
+                failures = 0;
+                failing_since = None;
                 continue;
             };
             // A single failed call is not reported.
             failures = failures.saturating_add(1);
             let since = *failing_since.get_or_insert(now);
             if failures >= REPORTED_AFTER && lock(&shared.heartbeat_outage).failed(since, now) {
-                let (what, why) = (what.clone(), failed_heartbeat(&why));
+                let what = what.clone();
+                let why = failed_heartbeat(&why);
                 tracing::warn!("{why}");
                 report(shared, EventKind::Degraded { what, why }).await;
             }

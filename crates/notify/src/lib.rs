@@ -83,11 +83,14 @@ pub async fn test(
     let wanted = |name: &str| only.is_none_or(|only| only == name);
     let mut answers = Vec::new();
     for (name, channel) in settings.channels.iter().filter(|(name, _)| wanted(name)) {
-        let (zone, templates) = (TimeZone::system(), &channel.templates);
+        let zone = TimeZone::system();
+        let templates = &channel.templates;
         let message = Message::test(name, &node.node, clock::now(), &zone, templates);
         answers.push((name.clone(), send_once(channel, message, node).await));
     }
-    if let Some(heartbeat) = settings.heartbeat.as_ref().filter(|_| wanted(HEARTBEAT)) {
+    if wanted(HEARTBEAT)
+        && let Some(heartbeat) = settings.heartbeat.as_ref()
+    {
         answers.push((HEARTBEAT.to_owned(), heartbeat.call(node).await));
     }
     unless_unknown(answers, settings, only)

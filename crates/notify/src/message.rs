@@ -219,12 +219,15 @@ impl Message {
             .events
             .iter()
             .map(|entry| scale_up(&entry.event).filter(|step| step.vm == guest.id));
-        let steps: Vec<_> = steps.collect::<Option<_>>().filter(|_| self.dropped.is_empty())?;
+        let steps: Vec<_> = steps.collect::<Option<_>>()?;
+        if !self.dropped.is_empty() {
+            return None;
+        }
         let sizes = Resource::ALL.into_iter().filter_map(|resource| {
             let own = || steps.iter().filter(|step| step.method.resource() == resource);
             Some(format!("{resource} {} → {}", own().next()?.from, own().next_back()?.to))
         });
-        Some(format!("{guest} has grown: {}", Vec::from_iter(sizes).join(", ")))
+        Some(format!("{guest} has grown: {}", sizes.collect::<Vec<_>>().join(", ")))
     }
 
     fn built_in_text(&self, zone: &TimeZone) -> String {
@@ -382,9 +385,8 @@ fn repeated(more: u32) -> String {
 /// Example messages for the check of a template: a message about a VM, a message about the node, a digest, and a test.
 pub(super) fn examples(templates: &Templates) -> Result<Vec<Message>, TemplateError> {
     // Cannot fail: a valid VMID and a valid name of a node.
-    let (Ok(id), Ok(node)) = (VmId::try_from(101), "pve1".parse::<NodeName>()) else {
-        return Ok(Vec::new());
-    };
+    let Ok(id) = VmId::try_from(101) else { return Ok(Vec::new()) };
+    let Ok(node) = "pve1".parse::<NodeName>() else { return Ok(Vec::new()) };
     let web = VmRef { id, name: VmName::new("web"), tags: Vec::new(), kind: GuestKind::Qemu };
     let item = |vm: Option<&VmRef>| Item {
         id: 1,

@@ -69,7 +69,7 @@ impl NotifySection for Settings {
         let channels = channels.into_iter();
         let channels =
             channels.filter_map(|(name, section)| Some((name.value.0, channel(section)?)));
-        let mut channels = BTreeMap::from_iter(channels);
+        let mut channels: BTreeMap<_, _> = channels.collect();
         if channels.is_empty() && !section.has_empty_map("channels") {
             channels.insert(Type::Pve.show(), default_channel());
         }
@@ -139,13 +139,14 @@ fn channel(mut section: Section<'_>) -> Option<ChannelSettings> {
 
 /// `words` as a list in the notation of the file.
 fn listed<T: Scalar>(words: &BTreeSet<T>) -> String {
-    let words = Vec::from_iter(words.iter().map(Scalar::show));
+    let words: Vec<_> = words.iter().map(Scalar::show).collect();
     format!("[{}]", words.join(", "))
 }
 
 /// Renders the templates with examples, and reports faulty templates.
 fn check(templates: &Templates, section: &Section<'_>) {
-    let (subject, text) = (templates.subject.clone(), templates.text.clone());
+    let subject = templates.subject.clone();
+    let text = templates.text.clone();
     for (key, subject, text) in [("subject", subject, None), ("text", None, text)] {
         if let Err(error) = examples(&Templates { subject, text }) {
             section.fault(key, format!("the template {error}"));

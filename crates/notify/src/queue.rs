@@ -359,7 +359,8 @@ impl Queue {
             let problems = problems(&item.event);
             // If the problem has ended meanwhile, its next start is sent.
             if problems.iter().all(|what| self.open.contains(what)) {
-                let (at, more) = (now, 0);
+                let at = now;
+                let more = 0;
                 self.sent.insert(key, Sent { at, more, problems });
             }
         }

@@ -27,13 +27,13 @@ pub struct Settings {
 impl Settings {
     /// Whether a channel takes the weekly summary.
     pub fn has_weekly_channel(&self) -> bool {
-        (self.channels.values()).any(|channel| channel.route.takes_weekly())
+        self.channels.values().any(|channel| channel.route.takes_weekly())
     }
 
     /// The last time up to `now` for which this node could send a weekly summary. Without a channel for it, the node
     /// leaves the summary to the others.
     pub fn last_weekly(&self, now: Moment, zone: &Zone) -> Option<Moment> {
-        (self.weekly.last(now, zone)).filter(|_| self.has_weekly_channel())
+        if self.has_weekly_channel() { self.weekly.last(now, zone) } else { None }
     }
 }
 

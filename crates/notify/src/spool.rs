@@ -175,7 +175,8 @@ fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Parses the lines. Returns the queue, and whether some lines cannot be read.
 fn parse(bytes: &[u8]) -> (StoredQueue, bool) {
-    let (mut saved, mut damaged) = (StoredQueue::default(), false);
+    let mut saved = StoredQueue::default();
+    let mut damaged = false;
     for line in lines(bytes) {
         match Line::decode(line).map(|line| line.content) {
             Ok(Content::Saved(whole)) => saved = whole,

@@ -182,7 +182,8 @@ impl Webhook {
             let body = body(self, message, &fields).map_err(unusable)?;
             if let Some(signature) = &self.signature {
                 let key = secrets.read(&signature.secret).await?;
-                let (name, signed) = (&signature.header, sign(&key, body.as_bytes())?);
+                let name = &signature.header;
+                let signed = sign(&key, body.as_bytes())?;
                 headers.append(http::header_name(name)?, http::header_value(name, &signed)?);
             }
             let content_type = http::header_value("Content-Type", &self.content_type)?;

@@ -52,7 +52,7 @@ impl Scalar for Weekly {
         let read = || {
             let (day, time) = text.split_once(' ')?;
             let day = day.to_ascii_lowercase();
-            let day = (DAYS.iter()).position(|name| *name == day || name[..3] == day)?;
+            let day = DAYS.iter().position(|name| *name == day || name[..3] == day)?;
             let day = Weekday::from_monday_zero_offset(i8::try_from(day).ok()?).ok()?;
             let (hour, minute) = time.trim_start().split_once(':')?;
             let number = |text: &str, least: usize| {

@@ -108,7 +108,8 @@ impl Worker {
         &self,
         work: impl FnOnce(&ChannelState, Instant) -> T + Send + 'static,
     ) -> Option<T> {
-        let (post, now) = (Arc::clone(&self.post), Instant::now());
+        let post = Arc::clone(&self.post);
+        let now = Instant::now();
         spawn_blocking(move || work(&post, now)).await.ok()
     }
 

@@ -29,7 +29,8 @@ impl Arrivals {
         node: &NodeName,
         listed: &BTreeMap<VmId, GuestEntry>,
     ) -> Vec<(VmId, Mib)> {
-        let (was_leaving, mut arriving) = (std::mem::take(&mut self.leaving), Vec::new());
+        let was_leaving = std::mem::take(&mut self.leaving);
+        let mut arriving = Vec::new();
         for (vm, guest) in listed.iter().filter(|(_, it)| it.kind == GuestKind::Qemu) {
             let migrates = |config: &&VmConfig| config.lock.as_deref() == Some("migrate");
             let Some(config) = guest.last_config().filter(migrates) else {

@@ -74,7 +74,11 @@ impl Readings {
                 } = vm.configured_options;
                 // A baseline lags behind a power cycle for a moment. Its unset `vcpus` must not mean all cores of a new ceiling.
                 let lags = configured.max_vcpus != max_vcpus;
-                let vcpus = configured.vcpus.or(present.filter(|_| lags && !has_vcpu_slots));
+                let vcpus = if lags && !has_vcpu_slots {
+                    configured.vcpus.or(present)
+                } else {
+                    configured.vcpus
+                };
                 vm.configured_options = ConfiguredOptions {
                     max_vcpus,
                     virtio_mem,

@@ -123,7 +123,8 @@ impl Kills {
         let Some(before) = before else {
             return Self { counters, is_announced: false, at_limit: ooms.min(kills) };
         };
-        let (was_full, new) = (ooms > before.counters.0, kills - before.counters.1);
+        let was_full = ooms > before.counters.0;
+        let new = kills - before.counters.1;
         let own = if was_full || before.is_announced { new } else { 0 };
         Self { counters, is_announced: was_full && new == 0, at_limit: before.at_limit + own }
     }
@@ -200,7 +201,8 @@ impl WatchedContainer {
                 // The CPU time of a container that was started again begins at zero.
                 if stat.usage < self.cpu_time {
                     // The alarm belonged to the old control group.
-                    (self.started, self.alarm) = (Some(point.own), None);
+                    self.started = Some(point.own);
+                    self.alarm = None;
                 }
                 self.cpu_time = stat.usage;
                 self.meter.sample(point.at, stat);
@@ -220,8 +222,8 @@ impl WatchedContainer {
         let span = at.saturating_sub(then);
         // Counters that decrease belong to a container that was restarted.
         if memory.stalled < before.stalled || memory.refaults < before.refaults {
-            (self.memory, self.pressure_events) =
-                (Some((at, memory)), ContainerPressure::default());
+            self.memory = Some((at, memory));
+            self.pressure_events = ContainerPressure::default();
         } else if span >= SHORTEST {
             self.memory = Some((at, memory));
             self.pressure_events =
@@ -301,7 +303,7 @@ impl WatchedContainer {
         view.container = Some(ContainerView {
             squeezed: self.squeezed,
             under_pressure: self.under_pressure,
-            hard_limit: group.hard_limit().ok().flatten().filter(|_| has_soft_limit),
+            hard_limit: if has_soft_limit { group.hard_limit().ok().flatten() } else { None },
             growth_capacity: growth_capacity(&group, config.memory),
         });
         let size = (host.cpus, host.memory);
@@ -348,7 +350,9 @@ impl WatchedContainer {
         };
         let memory = to_reading(group.memory(), point.own);
         view.memory.resident = memory.clone().map(|memory| memory.occupied());
-        if let (Some(memory), Ok(kills)) = (memory.value(), group.kills()) {
+        if let Some(memory) = memory.value()
+            && let Ok(kills) = group.kills()
+        {
             self.kills = Some(Kills::after(self.kills, memory.out_of_memory, kills));
             view.memory.killed = self.kills.map(|kills| kills.at_limit);
         }
@@ -367,9 +371,8 @@ impl WatchedContainer {
     /// Adds to `view` how much the container reads again from its disks while its cache is full.
     fn fill_cache_misses(&mut self, view: &mut VmView, group: &ContainerCgroup, point: TimePoint) {
         const PAGE: u64 = 4096;
-        let (Some((_, memory)), Some(size)) = (self.memory, view.memory.total.get()) else {
-            return;
-        };
+        let Some((_, memory)) = self.memory else { return };
+        let Some(size) = view.memory.total.get() else { return };
         let misses = &mut self.cache_misses;
         let reads = misses.is_due.then(|| group.disk_reads().ok()).flatten();
         let counters =
@@ -396,7 +399,7 @@ impl WatchedContainer {
             Some(usage) => {
                 // The throttled time counts each CPU. The pressure only says whether any thread waited.
                 let usage = CpuUsage {
-                    waiting: usage.waiting.filter(|_| has_limit).max(any_waited),
+                    waiting: if has_limit { usage.waiting.max(any_waited) } else { any_waited },
                     more_can_wait: !has_limit,
                     ..usage
                 };

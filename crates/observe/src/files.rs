@@ -149,15 +149,16 @@ impl Files {
             (is_tagged && selector.selects(&listing.datacenter.candidate(*vm, config)))
                 .then(|| (*vm, Arc::clone(config)))
         };
-        let configs = Vec::from_iter(guests.iter().filter_map(tagged));
+        let configs: Vec<_> = guests.iter().filter_map(tagged).collect();
         let last = &mut self.tagged;
         if last.configs != configs || last.read_at.is_none_or(|at| at.elapsed() >= DATACENTER_EVERY)
         {
-            let ids = Vec::from_iter(configs.iter().map(|(vm, _)| *vm));
+            let ids: Vec<_> = configs.iter().map(|(vm, _)| *vm).collect();
             // A guest whose records cannot be read keeps its last size.
             last.sizes.retain(|vm, _| ids.contains(vm));
             last.sizes.extend(read(&self.layout, &ids));
-            (last.read_at, last.configs) = (Some(Instant::now()), configs);
+            last.read_at = Some(Instant::now());
+            last.configs = configs;
         }
         listing.datacenter = listing.datacenter.with_sizes(last.sizes.clone());
         listing
@@ -165,7 +166,7 @@ impl Files {
 
     /// Reads the pools, the registered tags and the ballooning target again if they are due.
     fn refresh_datacenter(&mut self) -> Result<(), String> {
-        let age = (self.datacenter.as_ref()).map_or(Duration::MAX, |(at, _)| at.elapsed());
+        let age = self.datacenter.as_ref().map_or(Duration::MAX, |(at, _)| at.elapsed());
         if age < DATACENTER_EVERY {
             return Ok(());
         }
@@ -187,7 +188,9 @@ impl Files {
         let before = self.counters.replace(now);
         // In most ticks nothing has changed.
         let listed = self.listed.take();
-        if let Some(listed) = listed.filter(|_| before == Some(now)) {
+        if before == Some(now)
+            && let Some(listed) = listed
+        {
             self.listed = Some(Arc::clone(&listed));
             return Ok(listed);
         }
@@ -204,7 +207,7 @@ impl Files {
         let mut vms = BTreeMap::new();
         for (vm, guest) in list.valid_guests() {
             let config = self.config(vm, &guest.node, guest.version);
-            let last = self.known.get(&vm).filter(|_| config.is_err());
+            let last = if config.is_err() { self.known.get(&vm) } else { None };
             let last = last.map(|(_, _, config)| Arc::clone(config));
             let owner = guest.node.clone();
             vms.insert(

@@ -116,7 +116,8 @@ impl RecentSizes {
         self.earlier.extend((had != size).then_some((had, now)));
         self.earlier.retain(|(_, until)| *until >= collected);
         let sizes = self.earlier.iter().map(|(size, _)| *size);
-        let (least, most) = (sizes.clone().fold(size, Ord::min), sizes.fold(size, Ord::max));
+        let least = sizes.clone().fold(size, Ord::min);
+        let most = sizes.fold(size, Ord::max);
         let need = needed.clamp(least.saturating_sub(available), most.saturating_sub(available));
         self.last = Some((size, need));
         need
@@ -226,7 +227,7 @@ impl StatsTracker {
     /// Updates and returns [`Self::set_aside`]. Memory that was plugged before the first statistics counts as online: taken for offline,
     /// it would be unplugged under the programs that use it.
     fn set_aside(&mut self, missing: Mib, dimms: MemorySize, is_newer: bool) -> Mib {
-        let earlier = self.set_aside.filter(|_| dimms.plugged > Mib::ZERO);
+        let earlier = if dimms.plugged > Mib::ZERO { self.set_aside } else { None };
         if is_newer {
             self.set_aside = Some(earlier.map_or(missing, |least| least.min(missing)));
         }
@@ -292,7 +293,7 @@ impl StatsTracker {
         }
         let Some((then, before)) = self.last.replace((at, stats.clone())) else {
             // A guest without any stall has lost programs only at the limits of its own control groups.
-            let kills = stats.oom_kills.filter(|_| stats.alloc_stalls != Some(0));
+            let kills = if stats.alloc_stalls != Some(0) { stats.oom_kills } else { None };
             self.kills = kills.unwrap_or(0);
             return self.pressure_events;
         };

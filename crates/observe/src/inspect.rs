@@ -342,10 +342,11 @@ fn advice(
     } else {
         methods.ceiling || methods.virtio_mem == VirtioMemUse::Required
     };
-    let silence = silence.filter(|_| needs_driver && wish.memory > next.memory);
+    let silence = if needs_driver && wish.memory > next.memory { silence } else { None };
     if silence.is_some() {
-        (methods.ceiling, methods.dimms, methods.virtio_mem) =
-            (false, false, VirtioMemUse::Ignored);
+        methods.ceiling = false;
+        methods.dimms = false;
+        methods.virtio_mem = VirtioMemUse::Ignored;
     }
     let mut advice = advise(vm, next, places, wish, methods);
     if let Some(why) = silence {
@@ -364,14 +365,16 @@ fn balloon_remarks(answers: Option<&Answers>, system: GuestSystem, automatic: bo
     let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
     // Windows reports only the part of its file cache that is in use at the moment. The total of a deflating guest
     // includes its balloon.
-    let cache = stats.filter(|_| system == GuestSystem::Linux).and_then(own_cache);
+    let cache = if system == GuestSystem::Linux { stats.and_then(own_cache) } else { None };
     cache.into_iter().chain(automatic).collect()
 }
 
 /// A guest that uses most of its memory and has almost no page cache can have a cache of its own. The ZFS ARC and the
 /// buffers of a database count as need.
 pub(super) fn own_cache(stats: &GuestStats) -> Option<String> {
-    let (total, available, cached) = (stats.total?, stats.available?, stats.disk_caches?);
+    let total = stats.total?;
+    let available = stats.available?;
+    let cached = stats.disk_caches?;
     let used = total.saturating_sub(available);
     let has_own_cache =
         total >= Mib::gib(2) && used.0 * 10 >= total.0 * 6 && cached.0 * 50 <= total.0;

@@ -65,8 +65,8 @@ impl Undelivered {
     pub(super) fn add_report(&mut self, vm: VmId, mut report: ContainerReport) {
         let waiting = &mut self.containers.entry(vm).or_default().waiting;
         let earlier = waiting.take().map(|earlier| earlier.view.cpu.usage);
-        if let (Reading::Known { value, .. }, Some(Reading::Known { value: earlier, .. })) =
-            (&mut report.view.cpu.usage, earlier)
+        if let Reading::Known { value, .. } = &mut report.view.cpu.usage
+            && let Some(Reading::Known { value: earlier, .. }) = earlier
         {
             prepend(value, earlier);
         }

@@ -94,8 +94,12 @@ impl CpuMeter {
     pub(super) fn under_limit(&mut self, limit: Option<Cores>) {
         let is_same = self.limit.is_none_or(|before| before == limit);
         self.limit = Some(limit);
-        if let (false, Some((_, start)), Some((at, now))) = (is_same, &mut self.start, self.last) {
-            (start.periods, start.throttled_periods) = (now.periods, now.throttled_periods);
+        if !is_same
+            && let Some((_, start)) = &mut self.start
+            && let Some((at, now)) = self.last
+        {
+            start.periods = now.periods;
+            start.throttled_periods = now.throttled_periods;
             self.recent.restart(at, now);
         }
     }
@@ -103,9 +107,8 @@ impl CpuMeter {
     /// The usage since the last call; `None` if there is no new sample. `waiting` is the mean number of CPUs on which
     /// the guest was throttled.
     pub(super) fn read_out(&mut self) -> Option<CpuUsage> {
-        let (Some((from, before)), Some((to, now))) = (self.start, self.last) else {
-            return None;
-        };
+        let Some((from, before)) = self.start else { return None };
+        let Some((to, now)) = self.last else { return None };
         if self.samples.is_empty() {
             return None;
         }

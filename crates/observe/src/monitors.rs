@@ -183,7 +183,7 @@ impl Monitors {
 
     fn record(&mut self, mut ended: Ended) {
         if let Some(query) = self.queries.get_mut(&ended.vm) {
-            let has_answered = (ended.answers.as_ref()).is_ok_and(|it| !it.is_memory_cut_off());
+            let has_answered = ended.answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off());
             query.end(has_answered, ended.took);
             ended.is_outdated = query.is_outdated;
             self.ended.push(ended);

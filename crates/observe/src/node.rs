@@ -69,7 +69,8 @@ impl Node {
         };
         let (memory_total, memory_available) = match NodeMemory::read(&layout.proc()) {
             Ok(memory) => {
-                (demand.arc, demand.swapped) = (memory.arc_reclaimable, memory.swapped);
+                demand.arc = memory.arc_reclaimable;
+                demand.swapped = memory.swapped;
                 (memory.total, Reading::known(memory.free(), now, Source::Proc))
             }
             Err(e) => (Mib::ZERO, Reading::unknown(e.to_string())),
@@ -87,7 +88,8 @@ impl Node {
         };
         let now = memory.free();
         let (least, most) = self.available.unwrap_or((now, now));
-        let (least, most) = (least.min(now), most.max(now));
+        let least = least.min(now);
+        let most = most.max(now);
         let has_moved = most >= least + NOTABLE;
         self.available = Some(if has_moved { (now, now) } else { (least, most) });
         has_moved

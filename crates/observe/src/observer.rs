@@ -131,7 +131,8 @@ impl Observer {
                 watched.sample(&numbers.cpu);
             }
         }
-        let (layout, point) = (Arc::clone(&self.layout), self.clock.now());
+        let layout = Arc::clone(&self.layout);
+        let point = self.clock.now();
         let containers = self.container_ids.iter().map(|vm| (*vm, ())).collect();
         let sample =
             move |vm, watched: &mut WatchedContainer, ()| watched.sample(&layout, vm, point);

@@ -17,7 +17,9 @@ use super::reader::Depth;
 /// Blocks.
 pub fn snapshot_of_node(layout: &Layout, node: &NodeName) -> Result<Snapshot, String> {
     let listing = Files::new(layout.clone()).read_listing(OptionalFiles::default());
-    let (listed, at, now) = (listing.vms?, Duration::ZERO, clock::now());
+    let listed = listing.vms?;
+    let at = Duration::ZERO;
+    let now = clock::now();
     let local = listed.iter().filter(|(_, guest)| guest.owner == *node);
     let guests = local.map(|(vm, guest)| {
         let reading = OtherGuest::default().read_resources(layout, *vm, guest, at, Depth::All);

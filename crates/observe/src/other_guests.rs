@@ -76,7 +76,9 @@ impl OtherGuest {
             return reading;
         }
         if !is_same {
-            (self.group, self.found, self.has_executed) = (None, None, false);
+            self.group = None;
+            self.found = None;
+            self.has_executed = false;
         }
         let resources = resources_of(layout, vm, listed, &mut self.group);
         let mut reading = OtherReading {
@@ -84,18 +86,22 @@ impl OtherGuest {
             runs: runs(layout, vm, listed.kind, resources),
             ..OtherReading::default()
         };
-        reading.size = configured_size(listed).filter(|_| reading.runs);
+        reading.size = if reading.runs { configured_size(listed) } else { None };
         if reading.runs && listed.kind == GuestKind::Lxc {
             reading.container_limit = configured_maximum(listed).untouched;
         }
-        if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
+        if reading.runs
+            && let Some(group) = &self.group
+            && let Ok(config) = &listed.config
+        {
             let find = || {
                 let process = QemuProcess::find(layout, vm).ok()??;
                 Some((at, process.uptime().ok()?, process.is_resumed()))
             };
             self.found = self.found.or_else(find);
             reading.is_resumed = self.found.is_some_and(|(.., is_resumed)| is_resumed);
-            let uptime = (self.found)
+            let uptime = self
+                .found
                 .map_or(Duration::MAX, |(then, uptime, _)| uptime + at.saturating_sub(then));
             let phase = RunPhase::of(config.lock.as_deref(), uptime, || {
                 self.has_executed = self.has_executed || has_executed(layout, vm);
@@ -150,7 +156,8 @@ pub(super) fn sum(
     arrivals: Vec<(VmId, Mib)>,
     target: Percent,
 ) -> (Unselected, MemoryDemand) {
-    let (mut all, mut demand) = (Unselected::default(), MemoryDemand::default());
+    let mut all = Unselected::default();
+    let mut demand = MemoryDemand::default();
     let mut sum = AutoBallooned { target, ..AutoBallooned::default() };
     for (vm, guest) in guests {
         all.cores = all.cores + guest.resources.cores;
@@ -250,7 +257,9 @@ fn resources_of(
         cores: config.cores_given(),
         untouched: unoccupied_memory(used, config, config.is_pinned(), config.memory_given()),
     };
-    if let (Some(config), Some(Ok(used))) = (config, running.as_ref().map(Cgroup::memory)) {
+    if let Some(config) = config
+        && let Some(Ok(used)) = running.as_ref().map(Cgroup::memory)
+    {
         return configured(config, Some(used));
     }
     *running = None;
@@ -287,10 +296,10 @@ fn by_process(
     let cores = Cores::whole(vcpus);
     let launch = process.and_then(|process| process.launch().ok());
     let launch = launch.unwrap_or_default();
-    let may_use = match launch.memory.filter(|_| !launch.grows) {
-        Some(memory) => Some(memory),
+    let may_use = match launch.memory {
+        Some(memory) if !launch.grows => Some(memory),
         // The address space of the process contains all memory of the guest.
-        None => process.and_then(|process| process.address_space().ok()),
+        _ => process.and_then(|process| process.address_space().ok()),
     };
     let may_use = may_use.or(last.map(|config| config.memory));
     let pinned = launch.pinned || (process.is_none() && last.is_some_and(VmConfig::is_pinned));

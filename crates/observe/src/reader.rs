@@ -200,7 +200,7 @@ impl Reader {
             Some(listing) if is_same => listing,
             known => {
                 let known = known.filter(|known| known.has_same_pid_file(layout, vm));
-                recent = recent.filter(|_| known.is_some());
+                recent = if known.is_some() { recent } else { None };
                 match ThreadList::find(layout, vm, at, known.map(|known| known.process))? {
                     Some(found) => found,
                     None => return Ok(None),
@@ -217,7 +217,7 @@ impl Reader {
             pid: listing.process.pid(),
             resumed: listing.process.is_resumed(),
             deflates_on_oom: listing.process.deflates_on_oom(),
-            uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
+            uptime: listing.uptime.clone().map(|then| then + at.saturating_sub(listing.at)),
             threads,
             stalled: if has_thread_waits { None } else { stalled() },
             recent_part: if used_before.is_zero() {
@@ -227,7 +227,8 @@ impl Reader {
             },
             slow: slow.clone(),
         };
-        (self.listing, self.slow) = (Some(listing), Some(slow));
+        self.listing = Some(listing);
+        self.slow = Some(slow);
         Ok(Some(numbers))
     }
 }

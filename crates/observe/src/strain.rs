@@ -51,8 +51,8 @@ impl Strain {
             return false;
         }
         let seconds = at.saturating_sub(then.at).max(SPAN).as_secs_f64();
-        let pages = (now.swapped_out.zip(then.swapped_out)).map(|(a, b)| a.saturating_sub(b));
-        let stalled = (now.stalled.zip(then.stalled)).map(|(a, b)| a.saturating_sub(b));
+        let pages = now.swapped_out.zip(then.swapped_out).map(|(a, b)| a.saturating_sub(b));
+        let stalled = now.stalled.zip(then.stalled).map(|(a, b)| a.saturating_sub(b));
         pages.is_some_and(|pages| pages as f64 >= SWAPPING * seconds)
             || stalled.is_some_and(|time| time.as_secs_f64() >= STALLING * seconds)
     }

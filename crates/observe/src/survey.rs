@@ -118,7 +118,8 @@ impl GuestReading {
     pub fn of_view(guest: LocalGuest, view: &VmView) -> Self {
         let configured = Self::unmeasured(guest, view.power.clone());
         // Without a balloon, the size comes from the file, as that of an unmanaged guest.
-        let reported = view.memory.allocated().get().filter(|_| view.memory.balloon.device);
+        let reported =
+            if view.memory.balloon.device { view.memory.allocated().get() } else { None };
         Self {
             cores: configured.cores.or(view.cpu.vcpus.get().map(Cores::whole)),
             cpu_need: view.cpu.usage.value().map(CpuUsage::work),
@@ -136,9 +137,8 @@ impl GuestReading {
 
     /// The pressure events in this reading, by the rule for managed guests.
     pub fn memory_pressure(&self) -> Vec<PressureKind> {
-        let (Ok(need), Some(has)) = (&self.memory_need, self.memory) else {
-            return Vec::new();
-        };
+        let Ok(need) = &self.memory_need else { return Vec::new() };
+        let Some(has) = self.memory else { return Vec::new() };
         let need = MemoryNeed {
             need: *need,
             includes_cache: false,
@@ -178,7 +178,8 @@ impl Survey {
     /// Reads `guests`, and forgets all others. The CPU usage of a guest is known from its second reading on.
     pub async fn read(&mut self, layout: &Layout, guests: Vec<LocalGuest>) -> Vec<GuestReading> {
         let mut before = std::mem::take(&mut self.0);
-        let (mut waiting, mut running) = (guests.into_iter(), JoinSet::new());
+        let mut waiting = guests.into_iter();
+        let mut running = JoinSet::new();
         let mut readings = Vec::new();
         loop {
             for guest in waiting.by_ref().take(AT_A_TIME - running.len()) {
@@ -201,7 +202,8 @@ async fn read_guest(
     guest: LocalGuest,
     before: Option<Counters>,
 ) -> (GuestReading, Option<Counters>) {
-    let (place, subject) = (layout.clone(), guest.clone());
+    let place = layout.clone();
+    let subject = guest.clone();
     let read = pools::SURVEY.run_for(guest.id, move || read_kernel(&place, subject)).await;
     let late =
         |why| Power::Unknown(format!("the guest's files under /proc and /sys/fs/cgroup: {why}"));
@@ -217,22 +219,24 @@ async fn read_guest(
         let used = counters.cpu_time.and_then(|now| now.checked_sub(before.cpu_time?));
         // A backup or a migration runs in QEMU, and is no need of the guest.
         let is_locked = guest.config.as_ref().is_ok_and(|config| config.lock.is_some());
-        let used = used.filter(|_| !is_locked || guest.kind == GuestKind::Lxc);
+        let used = if !is_locked || guest.kind == GuestKind::Lxc { used } else { None };
         reading.cpu_need = used.map(|used| Cores::from_f64(used.div_duration_f64(reading.span)));
-        (counters.statistics, counters.cache_misses) = (before.statistics, before.cache_misses);
+        counters.statistics = before.statistics;
+        counters.cache_misses = before.cache_misses;
         if let Some((then, now)) = before.container.zip(counters.container) {
             counters.gauge = before.gauge;
             let pressure_events =
                 ContainerPressure::between(&then, &now, reading.span, &mut counters.gauge);
-            (reading.pressure, reading.out_of_memory) =
-                (pressure_events.under_pressure, pressure_events.out_of_memory);
+            reading.pressure = pressure_events.under_pressure;
+            reading.out_of_memory = pressure_events.out_of_memory;
         }
     }
     if guest.kind == GuestKind::Qemu {
         reading.memory_need = read_monitor(&layout, &mut reading, &mut counters).await;
     }
-    if let (Some(before), Some(now), Some(need)) =
-        (polled_before, counters.polled, &mut reading.cpu_need)
+    if let Some(before) = polled_before
+        && let Some(now) = counters.polled
+        && let Some(need) = &mut reading.cpu_need
     {
         let polled = now.saturating_sub(before).div_duration_f64(reading.span);
         *need = need.saturating_sub(Cores::from_f64(polled));
@@ -242,7 +246,8 @@ async fn read_guest(
 
 /// Reads the process and the control group. Blocks. The error is the state of a guest that is not seen running.
 fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Counters), Power> {
-    let (id, config) = (guest.id, Arc::clone(guest.valid_config().map_err(Power::Unknown)?));
+    let id = guest.id;
+    let config = Arc::clone(guest.valid_config().map_err(Power::Unknown)?);
     let mut reading = GuestReading::unmeasured(guest, Power::Running);
     let mut container = None;
     let (group, process) = match reading.guest.kind {
@@ -310,7 +315,10 @@ async fn read_monitor(
     let system = counters.statistics.system();
     counters.cache_misses.record(clock::now(), &answers, system);
     reading.cache_misses = counters.cache_misses.per_second();
-    let is_stopped = (reading.guest.config.as_ref())
+    let is_stopped = reading
+        .guest
+        .config
+        .as_ref()
         .is_ok_and(|config| crate::vm::is_only_backup(config, &answers));
     let allocated = answers.allocated();
     if let Some(status) = answers.status.ok().filter(|status| !status.running) {
@@ -330,7 +338,8 @@ async fn read_monitor(
         &mut counters.statistics,
     ) {
         Reading::Known { value, .. } => {
-            (reading.pressure, reading.out_of_memory) = (value.pressure, value.out_of_memory);
+            reading.pressure = value.pressure;
+            reading.out_of_memory = value.out_of_memory;
             reading.kills = counters.statistics.kills().unwrap_or(0);
             Ok(value.need)
         }

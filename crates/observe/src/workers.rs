@@ -67,7 +67,7 @@ where
         items: Vec<(K, I)>,
         work: impl Fn(K, &mut W, I) -> R + Send + Sync + 'static,
     ) -> Results<K, R> {
-        let listed = BTreeSet::from_iter(items.iter().map(|(key, _)| *key));
+        let listed: BTreeSet<_> = items.iter().map(|(key, _)| *key).collect();
         let results = self.run_some(items, work).await;
         self.idle.retain(|key, _| listed.contains(key));
         results
@@ -118,7 +118,8 @@ where
     /// Takes back the workers that returned late, and returns their results.
     fn take_back_late(&mut self) -> BTreeMap<K, R> {
         let mut results = BTreeMap::new();
-        let (idle, busy) = (&mut self.idle, &mut self.busy);
+        let idle = &mut self.idle;
+        let busy = &mut self.busy;
         self.late.retain(|round| {
             let all_came = round.unfinished.load(Ordering::Acquire) == 0;
             for (key, worker, result) in std::mem::take(&mut *lock(&round.done)) {
@@ -144,7 +145,8 @@ async fn finish<K, W, R, I>(
     R: Send + 'static,
     I: Send + 'static,
 {
-    let (mut threads, mut before) = (0, usize::MAX);
+    let mut threads = 0;
+    let mut before = usize::MAX;
     loop {
         let unfinished = round.unfinished.load(Ordering::Acquire);
         let hangs = unfinished == before;
@@ -156,7 +158,9 @@ async fn finish<K, W, R, I>(
         if threads == 0 || hangs {
             let more = threads.clamp(1, most - threads);
             for _ in 0..more {
-                let (round, queue, work) = (Arc::clone(round), Arc::clone(queue), Arc::clone(work));
+                let round = Arc::clone(round);
+                let queue = Arc::clone(queue);
+                let work = Arc::clone(work);
                 tokio::task::spawn_blocking(move || work_off(&round, &queue, &*work));
             }
             threads += more;

@@ -95,13 +95,15 @@ impl Assessment {
         };
         let advised = adviser.advise(&limits, order.only_needed, &Resource::ALL)?;
         let blocked = |why: &str| (Resource::Memory, Hindrance::Blocked { why: why.to_owned() });
-        let mut hindrances = Vec::from_iter(advised.driver_obstacle.map(blocked));
+        let mut hindrances: Vec<_> = advised.driver_obstacle.map(blocked).into_iter().collect();
         let automatic = adviser.automatic(limits.clone(), &mut hindrances)?;
 
         let own = &advised.own;
         let failed_plug =
-            failed_plug(inputs)?.filter(|_| own.uses(Method::VirtioMem, &adviser.next));
-        if let Some(failed) = failed_plug.filter(|_| guest.config.virtio_mem.is_some()) {
+            if own.uses(Method::VirtioMem, &adviser.next) { failed_plug(inputs)? } else { None };
+        if guest.config.virtio_mem.is_some()
+            && let Some(failed) = failed_plug
+        {
             let why = failed.fault.to_string();
             let can_visit = has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus();
             let stays_offline = failed.fault == PlugFault::Offline && !can_visit;
@@ -234,7 +236,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
         }
         let readings = self.inputs.vm()?;
         let maximum = Limits::widest(&wanted, &self.next).memory_max;
-        let (mut places, mut driver_obstacle) = (places.clone(), None);
+        let mut places = places.clone();
+        let mut driver_obstacle = None;
         let configured =
             ConfiguredOptions { before_prepare: self.base.before_prepare, ..guest.configured };
         places.virtio_mem.may_change_args = self.is_root;
@@ -247,7 +250,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
             && !config.is_windows();
         if needs_ceiling {
             places.ceiling = ceiling::limit(self.inputs, &self.next, maximum, self.deflates)?;
-            driver_obstacle = ceiling::driver_obstacle(self.inputs)?.filter(|_| !has_dimms);
+            driver_obstacle =
+                if !has_dimms { ceiling::driver_obstacle(self.inputs)? } else { None };
         }
         if driver_obstacle.is_some() {
             wanted.memory.method = MemoryMethod::Off;
@@ -329,7 +333,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
         if due.is_empty() {
             return Ok(None);
         }
-        let mut advised = self.advise(&limits, true, &Vec::from_iter(due.keys().copied()))?;
+        let mut advised = self.advise(&limits, true, &due.keys().copied().collect::<Vec<_>>())?;
         for (resource, range) in &mut advised.ranges {
             range.repeated = due.get(resource).cloned().unwrap_or_default();
         }
@@ -357,7 +361,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
             return Ok(BTreeMap::new());
         }
         let due = automatic::due(&all.ranges, &recorded, self.settings);
-        let mut due = BTreeMap::from_iter(due.into_iter().map(|resource| (resource, Vec::new())));
+        let mut due: BTreeMap<_, _> =
+            due.into_iter().map(|resource| (resource, Vec::new())).collect();
         for resource in advice.resources.iter().copied() {
             if let Some(done) = recorded.get(&resource)
                 && !self.preparation.is_declined(resource)

@@ -252,7 +252,8 @@ impl UndoPrepare {
 
 impl GuestCommand for UndoPrepare {
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
-        let (guest, vm) = (inputs.guest, inputs.guest.vm);
+        let guest = inputs.guest;
+        let vm = inputs.guest.vm;
         if self.prepared.undone.is_none() && guest.config.kind() == GuestKind::Qemu {
             let preparation = guest.preparation(inputs.files)?;
             let options = preparation.undo().1.restored;
@@ -262,7 +263,8 @@ impl GuestCommand for UndoPrepare {
             return Ok(Plan::of([Step::Edit(FileEdit::UndoPreparation)]));
         }
         let undone = self.prepared.undone.clone().unwrap_or_default();
-        let (done, memory) = (!undone.restored.is_empty(), guest.config.next().memory);
+        let done = !undone.restored.is_empty();
+        let memory = guest.config.next().memory;
         let readings = if done { inputs.vm_or_error()?.as_ref().ok() } else { None };
         let need = readings.and_then(|readings| readings.need(&guest.config).ok());
         let warning = need.filter(|need| *need > memory).map(|need| {
@@ -270,7 +272,7 @@ impl GuestCommand for UndoPrepare {
         });
         self.prepared = Prepared {
             done,
-            warnings: Vec::from_iter(warning),
+            warnings: warning.into_iter().collect(),
             undone: Some(undone),
             ..unchanged(guest)
         };

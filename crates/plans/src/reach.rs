@@ -127,7 +127,7 @@ impl Guest<'_> {
             .obstacle()
             .filter(|why| resource == Resource::Memory && why.hides_memory_need());
         let all: Option<Vec<_>> = self.methods(resource).map(|(_, can)| can.obstacle()).collect();
-        blind.or_else(|| all?.first().copied()).filter(|_| self.found.running)
+        if self.found.running { blind.or_else(|| all?.first().copied()) } else { None }
     }
 
     /// The size with these `options`. A container without `cores` has all CPUs of its node.
@@ -335,7 +335,8 @@ impl Guest<'_> {
         {
             return Hindrance::NeedsCpuLimit;
         }
-        let refusal = found.advice.obstacles.get(&resource).filter(|_| wants_more).cloned();
+        let refusal =
+            if wants_more { found.advice.obstacles.get(&resource).cloned() } else { None };
         if let Some(why) = refusal.or(self.obstacle(resource).map(ToString::to_string)) {
             return Hindrance::Blocked { why };
         }

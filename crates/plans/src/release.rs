@@ -61,7 +61,8 @@ impl GuestCommand for Release {
             (Phase::OptOut, _) => (self.opt_out(inputs)?, Phase::CleanUp),
             (Phase::CleanUp, _) => (self.clean_up(inputs)?, Phase::CleanUp),
         };
-        (self.phase, self.released.kind) = (next, kind);
+        self.phase = next;
+        self.released.kind = kind;
         Ok(plan)
     }
 
@@ -89,7 +90,8 @@ impl Release {
     /// Refuses a release that cannot be done now, before anything changes.
     fn check(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let Inputs { files, guest, .. } = *inputs;
-        let (vm, config) = (guest.vm, &guest.config);
+        let vm = guest.vm;
+        let config = &guest.config;
         if !files.quorate()? {
             return Err(OutcomeCause::NoQuorum.to_string().into());
         }
@@ -98,7 +100,9 @@ impl Release {
             self.has_lower_target = has_lower_target(inputs, size)?;
             commits = (self.is_reduced(inputs, size)? || self.has_lower_target).then_some(size);
         }
-        if let Some(size) = commits.filter(|_| !self.force) {
+        if !self.force
+            && let Some(size) = commits
+        {
             let account = inputs.memory()?.as_ref().map_err(|why| {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
             })?;
@@ -152,10 +156,12 @@ impl Release {
 
     /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.
     fn dimms(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
-        let (guest, readings) = (inputs.guest, inputs.vm()?);
+        let guest = inputs.guest;
+        let readings = inputs.vm()?;
         least_balloon(guest, readings)?;
         let lacks_dimms = readings.runs() && guest.configured.memory > guest.config.memory;
-        let command = memory_step(&guest.config, &guest.configured).filter(|_| lacks_dimms);
+        let command =
+            if lacks_dimms { memory_step(&guest.config, &guest.configured) } else { None };
         if let Some(command) = &command
             && guest.config.is_pending(SizeOption::Memory.name())
         {
@@ -167,8 +173,11 @@ impl Release {
     }
 
     fn sizes_of_vm(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
-        let (guest, readings) = (inputs.guest, inputs.vm()?);
-        let (vm, config, configured) = (guest.vm, &guest.config, &guest.configured);
+        let guest = inputs.guest;
+        let readings = inputs.vm()?;
+        let vm = guest.vm;
+        let config = &guest.config;
+        let configured = &guest.configured;
         let least = least_balloon(guest, readings)?;
         let (mut commands, warnings) = match (&guest.baseline, readings.runs()) {
             (None, _) => Default::default(),
@@ -180,7 +189,7 @@ impl Release {
         let plugs = guest.baseline.is_some() && readings.runs() && config.is_plugged_by_agent();
         commands.retain(|command| !plugs || command.options() != [SizeOption::Vcpus.name()]);
         let options = commands.iter().flat_map(SetCommand::options);
-        let options = Vec::from_iter(options.map(str::to_owned));
+        let options: Vec<_> = options.map(str::to_owned).collect();
 
         // A command would overwrite a value that the admin has set for the next power cycle.
         let preparation = guest.known_preparation(inputs.files);
@@ -205,9 +214,7 @@ impl Release {
         }
         // The file need not show the size: memory can be reclaimed, the guest can have deflated its balloon, and a lock delays the update
         // after a scale-up. A guest that reboots has all its memory, but its balloon still has the old target.
-        if let Some((size, has)) =
-            released_size(guest).zip(readings.allocated()).filter(|_| !stays_grown)
-        {
+        if !stays_grown && let Some((size, has)) = released_size(guest).zip(readings.allocated()) {
             let is_plugged = readings.plugged_growth() > Mib::ZERO;
             // pvestatd decides about the balloon of an auto-ballooned VM, but unplugs nothing.
             let size =
@@ -272,7 +279,8 @@ impl Release {
 
     /// This is a plan of its own, because an admin can edit the tags while the sizes are restored.
     fn opt_out(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
-        let (guest, config) = (inputs.guest, &inputs.guest.config);
+        let guest = inputs.guest;
+        let config = &inputs.guest.config;
         if !self.force && config.virtio_mem.is_some() {
             let plugged = inputs.vm()?.plugged_growth();
             if plugged > StateVolume::HOLDS_GROWTH {
@@ -375,7 +383,8 @@ fn growth_in_use<F>(inputs: &Inputs<'_, F>) -> Result<Option<Mib>, Refusal> {
 /// Whether a VM still has its released `size`, but the agent has given its balloon a lower target. That happens after a reboot
 /// until the driver reports, and while a prepared VM comes down from its ceiling. Only the account knows the target.
 fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusal> {
-    let (vm, config) = (inputs.guest.vm, &inputs.guest.config);
+    let vm = inputs.guest.vm;
+    let config = &inputs.guest.config;
     // In these cases, `qm set` or pvestatd replaces the target.
     if config.memory_given() != size || config.auto_ballooning().can_lower() {
         return Ok(false);
@@ -395,7 +404,7 @@ fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusa
 fn least_balloon(guest: &OwnedConfig, readings: &VmReadings) -> Result<Option<Mib>, Refusal> {
     let need = readings.need(&guest.config).ok();
     // The need does not matter if the configured balloon is at least as large as the present one.
-    let kept = (readings.allocated()).filter(|has| guest.configured.balloon >= Some(*has));
+    let kept = readings.allocated().filter(|has| guest.configured.balloon >= Some(*has));
     let least =
         kept.or(need.map(|need| need + pressure_margin(need, guest.configured.most_memory())));
     if readings.runs() && least.is_none() && takes_memory(&guest.config, &guest.configured) {
@@ -413,7 +422,7 @@ pub fn dimms_missing(
     why: OutcomeCause,
 ) -> ReleaseWarning {
     // The release limits the balloon to the present memory, and then forgets the configured value.
-    let balloon = (guest.configured.balloon).filter(|size| *size > guest.config.memory);
+    let balloon = guest.configured.balloon.filter(|size| *size > guest.config.memory);
     let balloon = balloon.map_or(String::new(), |size| format!(" --balloon {}", size.0));
     ReleaseWarning::DimmsMissing {
         configured: guest.configured.memory,
@@ -424,13 +433,15 @@ pub fn dimms_missing(
 
 /// The warning about a running VM that has more than its configured memory.
 fn kept_dimms(guest: &OwnedConfig) -> Option<ReleaseWarning> {
-    let (has, configured) = (guest.config.memory, guest.configured.memory);
+    let has = guest.config.memory;
+    let configured = guest.configured.memory;
     (configured < has).then_some(ReleaseWarning::DimmsKept { has, configured })
 }
 
 /// The warning about a running VM that had no auto-ballooning, and gets it because it keeps more memory.
 fn auto_ballooning(guest: &OwnedConfig) -> Option<ReleaseWarning> {
-    let (config, configured) = (&guest.config, &guest.configured);
+    let config = &guest.config;
+    let configured = &guest.configured;
     let was_all_memory = configured.auto_ballooning() == AutoBallooning::OnlyRaises;
     // The release does not restore an option that has a pending value.
     let is_restored =

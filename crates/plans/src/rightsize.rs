@@ -75,7 +75,8 @@ impl GuestCommand for Rightsize {
                 self.add_change(from, to, running != next)
             }
         };
-        (self.set.kind, plan.is_last) = (guest.config.kind(), self.orders.is_empty());
+        self.set.kind = guest.config.kind();
+        plan.is_last = self.orders.is_empty();
         Ok(plan)
     }
 }
@@ -124,7 +125,8 @@ impl Rightsize {
         inputs: &Inputs<'_, impl SharedFiles>,
         order: Resize,
     ) -> Result<Plan, Refusal> {
-        let (guest, resource) = (inputs.guest, order.resource());
+        let guest = inputs.guest;
+        let resource = order.resource();
         let is_undo = matches!(order, Resize::Undo(_));
         let limits = fixed_limits(inputs, resource)?;
         let mut bounds = ResizeLimits { places: inputs.places()?.clone(), may_raise: true };
@@ -142,10 +144,12 @@ impl Rightsize {
         // An undo brings back a size that the admin has chosen. It is refused only where it would take memory that the
         // guest uses, and it waits for the power cycle if the node lacks the memory.
         let obstacle = container_obstacle(inputs, &change, is_undo)?
-            .or_else(|| too_small(guest, &change, need?, is_undo))
-            .or_else(|| outside_limits(guest.vm, change.to, limits).filter(|_| !is_undo));
+            .or_else(|| too_small(guest, &change, need?, is_undo));
         let obstacle = match obstacle {
-            None if !is_undo => too_deep_a_cut(inputs, active.unwrap_or(change.from), change.to)?,
+            None if !is_undo => match outside_limits(guest.vm, change.to, limits) {
+                None => too_deep_a_cut(inputs, active.unwrap_or(change.from), change.to)?,
+                outside => outside,
+            },
             obstacle => obstacle,
         };
         if let Some(why) = obstacle {
@@ -163,7 +167,8 @@ impl Rightsize {
         let to = change.to;
         let from = active.filter(|active| *active != to && !is_undo);
         let from = from.unwrap_or(change.from);
-        if let (Amount::Memory(size), Some(need)) = (to, need)
+        if let Amount::Memory(size) = to
+            && let Some(need) = need
             && need > size
         {
             self.set.warnings.push(format!(
@@ -202,7 +207,8 @@ fn container_steps(guest: &OwnedConfig, ResizePlan { to, change, .. }: ResizePla
         Some(value) => Setting::new(&name, value),
         None => Setting::new("delete", name),
     };
-    let (values, change) = (change.differences(&guest.lines), Box::new(change));
+    let values = change.differences(&guest.lines);
+    let change = Box::new(change);
     let mut steps = vec![Step::Record(RecordChange::Begin(change.clone()))];
     steps.extend((!values.is_empty()).then(|| match to {
         Amount::Cpu(_) => Step::Configure(values.into_iter().map(setting).collect()),
@@ -218,9 +224,8 @@ fn lack_of_memory<F>(
     plan: &ResizePlan,
     is_running_vm: bool,
 ) -> Result<Option<String>, Refusal> {
-    let (Amount::Memory(to), vm) = (plan.to, inputs.guest.vm) else {
-        return Ok(None);
-    };
+    let Amount::Memory(to) = plan.to else { return Ok(None) };
+    let vm = inputs.guest.vm;
     let at_once = (is_running_vm && !plan.change.live.is_empty()).then_some(to);
     let more = to.saturating_sub(inputs.guest.configured.most_memory());
     if more == Mib::ZERO && at_once.is_none() {
@@ -297,7 +302,8 @@ fn too_deep_a_cut(
     from: Amount,
     to: Amount,
 ) -> Result<Option<String>, Refusal> {
-    let (guest, resource) = (inputs.guest, to.resource());
+    let guest = inputs.guest;
+    let resource = to.resource();
     if to.value() >= from.value() {
         return Ok(None);
     }
@@ -308,14 +314,13 @@ fn too_deep_a_cut(
     if let Some(minimum) = minimum.filter(|minimum| to.value() < minimum.value()) {
         return Ok(Some(format!("{to} is below its {}.min of {minimum}", resource.key())));
     }
-    let (Amount::Memory(from), Amount::Memory(to)) = (from, to) else {
-        return Ok(None);
-    };
+    let Amount::Memory(from) = from else { return Ok(None) };
+    let Amount::Memory(to) = to else { return Ok(None) };
     Ok(match guest.config.kind() {
         GuestKind::Qemu => Some(least_after_one_cut(from))
             .filter(|least| to < *least)
             .map(|least| format!("one run of rightsize takes at most half of a VM's memory, so it keeps at least {least}")),
-        GuestKind::Lxc => (inputs.container()?.most_used)
+        GuestKind::Lxc => inputs.container()?.most_used
             .filter(|most| to < *most)
             .map(|most| format!("with its page cache, it has used {most} since its start, which is more than {to}")),
     })
@@ -325,7 +330,7 @@ fn too_deep_a_cut(
 fn outside_limits(vm: VmId, to: Amount, [min, max]: [Option<Amount>; 2]) -> Option<String> {
     let below = min.filter(|min| to.value() < min.value());
     let above = max.filter(|max| to.value() > max.value());
-    let (end, limit) = (below.map(|min| ("min", min))).or(above.map(|max| ("max", max)))?;
+    let (end, limit) = below.map(|min| ("min", min)).or(above.map(|max| ("max", max)))?;
     let key = to.resource().key();
     Some(format!(
         "the agent would take it from {to} to its {key}.{end} of {limit}; change that first with `vm-autoscale manage {vm} --{end}-{key} SIZE`"

@@ -180,7 +180,9 @@ impl Preparation<'_> {
         }
         let text = lines.text();
         let config = VmConfig::parse(&text);
-        if let (None, Some(why)) = (start_fault(file.config), start_fault(&config)) {
+        if start_fault(file.config).is_none()
+            && let Some(why) = start_fault(&config)
+        {
             return Err(why);
         }
 

@@ -52,17 +52,20 @@ fn pair(word: &str) -> Option<(&str, [Option<String>; 2])> {
     let (name, values) = word.split_once('=')?;
     let values: [&str; 2] = values.split_once('/')?.into();
     let read = |value: &str| (!value.is_empty()).then(|| value.to_owned());
-    (values.into_iter().all(is_simple)).then(|| (name, values.map(read)))
+    values.into_iter().all(is_simple).then(|| (name, values.map(read)))
 }
 
 impl Line {
     pub(crate) fn read(file: &GuestFile<'_>) -> Self {
         let mut line = Self::default();
+        if !file.is_vm() {
+            return line;
+        }
         let content = file.lines.notes().find_map(|notes| {
             let content = notes[place_of_line(notes)?].strip_prefix(BEGIN)?;
             content.strip_suffix(END)?.strip_prefix(VERSION)?.strip_prefix(';')
         });
-        let parts = content.filter(|_| file.is_vm()).unwrap_or_default().split(';');
+        let parts = content.unwrap_or_default().split(';');
         for part in parts.take(8).map(str::trim) {
             line.deflate_on_oom |= part == DEFLATES;
             line.template = line.template.or_else(|| part.strip_prefix(TEMPLATE)?.parse().ok());
@@ -119,7 +122,7 @@ fn overwritten(file: &GuestFile<'_>, part: &str) -> Option<Layers> {
             let lines = values.iter().filter_map(|(option, value)| {
                 Some(format!("{}: {}\n", option.name(), value.as_ref()?))
             });
-            let config = vm_autoscale_pve::VmConfig::parse(&String::from_iter(lines));
+            let config = vm_autoscale_pve::VmConfig::parse(&lines.collect::<String>());
             config.problems.is_empty()
         })
         && file.ceiling(&plain) <= file.ceiling(&written)

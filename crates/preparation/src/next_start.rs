@@ -206,8 +206,10 @@ impl Preparation<'_> {
     /// Completes the sizes of a change that was killed between its writes, unless somebody has edited them since.
     fn finish_sizes(&self, change: &mut Change) -> bool {
         let file = &self.file;
-        let Some(intent) = self.stored.intent.as_ref().filter(|_| self.source == Source::Intent)
-        else {
+        if self.source != Source::Intent {
+            return false;
+        }
+        let Some(intent) = self.stored.intent.as_ref() else {
             return false;
         };
         for wanted in &intent.sizes {
@@ -227,11 +229,10 @@ impl Preparation<'_> {
         let file = &self.file;
         let mut has_marks = false;
         for (name, written) in &mut change.record.written {
-            let Some(option) =
-                option_named(name).filter(|_| std::mem::take(&mut written.is_overwritten))
-            else {
+            let Some(option) = option_named(name) else { continue };
+            if !std::mem::take(&mut written.is_overwritten) {
                 continue;
-            };
+            }
             has_marks = true;
             if !file.is_pending(option) && file.configured.get(option) == written.configured {
                 change.others.insert(name.clone(), written.to.clone());
@@ -261,7 +262,7 @@ impl Preparation<'_> {
         let is_time = !runs
             || self.file.config.is_pending("args")
             || virtio_mem::conflict(&next, node.limits).is_some();
-        let narrowed = device.narrowed(&next, node.limits).filter(|_| is_time);
+        let narrowed = if is_time { device.narrowed(&next, node.limits) } else { None };
         next.virtio_mem = narrowed.or(Some(device));
         if let Some(conflict) = virtio_mem::conflict(&next, node.limits) {
             found.repairs.push(Repair::VirtioMem(conflict));
@@ -336,7 +337,8 @@ impl Preparation<'_> {
     /// `qm reboot`, and absent when its node fails. A start from a saved state or for a migration ignores pending values, and so has the
     /// DIMMs that it needs (QemuServer.pm: vm_start_nolock).
     fn check_dimms(&self, runs: bool, found: &mut NextStart, change: &mut Change) {
-        let (file, memory) = (&self.file, self.file.configured.memory);
+        let file = &self.file;
+        let memory = self.file.configured.memory;
         let is_grown = file.config.hotplug.contains(&Hotplug::Memory)
             && file.starts_scaled(SizeOption::Memory)
             && file.config.memory > memory;

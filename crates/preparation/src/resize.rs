@@ -87,7 +87,8 @@ impl Preparation<'_> {
     /// Explains why `resource` cannot be undone although the guest still has the recorded size: the record has another
     /// identity. That can be a reused VMID, or just a container with a new network card.
     fn lost_undo(&self, resource: Resource) -> Option<String> {
-        let (stored, config) = (&self.stored, self.file.config);
+        let stored = &self.stored;
+        let config = self.file.config;
         let step = stored.resized.get(&resource)?;
         let is_lost = !step.is_undo
             && Some(step.to) == self.file.size(&self.layers(resource).plain)
@@ -148,7 +149,8 @@ impl Preparation<'_> {
         limits: &ResizeLimits,
         at: Moment,
     ) -> Result<ResizeOutcome, String> {
-        let (file, resource) = (&self.file, order.resource());
+        let file = &self.file;
+        let resource = order.resource();
         let now = &self.layers(resource);
         let present = file.size(&now.plain);
         let last = self.last_step(resource);
@@ -165,7 +167,9 @@ impl Preparation<'_> {
                 let replaced = step.map(|step| {
                     format!("its size was changed after rightsize; before, it was {}", step.from)
                 });
-                return (self.lost_undo(resource).or(replaced))
+                return self
+                    .lost_undo(resource)
+                    .or(replaced)
                     .map_or(Ok(ResizeOutcome::Unchanged), Err);
             }
         };
@@ -173,7 +177,8 @@ impl Preparation<'_> {
         if new.written == now.written {
             return Ok(ResizeOutcome::Unchanged);
         }
-        let (was, target) = (file.with(&now.written), file.with(&new.written));
+        let was = file.with(&now.written);
+        let target = file.with(&new.written);
         let obstacle = target.size_problem.clone().or_else(|| match order {
             Resize::To(_) => rules::doubt((&was, &target), resource, &limits.places),
             Resize::Undo(_) => rules::refusal(&target, resource, &limits.places),
@@ -183,10 +188,10 @@ impl Preparation<'_> {
         }
 
         // The undo skips a size that was never active.
-        let unused = last.filter(|_| self.is_size_pending(resource));
+        let unused = if self.is_size_pending(resource) { last } else { None };
         let is_undo =
             matches!(order, Resize::Undo(_)) || unused.is_some_and(|step| step.from == to);
-        let unused = unused.filter(|_| !is_undo);
+        let unused = if !is_undo { unused } else { None };
         let step = SizeChange {
             at,
             from: unused.map_or(from, |step| step.from),

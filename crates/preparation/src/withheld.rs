@@ -34,8 +34,10 @@ impl Preparation<'_> {
 
     /// The record and the lines of the VM without our pending values; `None` if it has none. Store the record first.
     pub fn withhold(&self) -> Option<(Record, ConfigLines)> {
-        let (before, config) = (self.file.lines, self.file.config);
-        let (mut lines, mut withheld) = (before.clone(), Withheld::default());
+        let before = self.file.lines;
+        let config = self.file.config;
+        let mut lines = before.clone();
+        let mut withheld = Withheld::default();
         for name in &config.pending {
             let value = before.at_next_start(name);
             if name == "args" && self.record.awaited.has_own_args(before) {
@@ -56,7 +58,8 @@ impl Preparation<'_> {
 
     /// The record and the lines of the VM with the withheld values; `None` if there are none. Store the lines first.
     pub fn with_withheld(&self) -> Option<(Record, ConfigLines)> {
-        let (mut record, mut lines) = (self.record.clone(), self.file.lines.clone());
+        let mut record = self.record.clone();
+        let mut lines = self.file.lines.clone();
         let withheld = record.withheld.take()?;
         for (name, value) in &withheld.values {
             lines.set_pending(name, value.as_deref());

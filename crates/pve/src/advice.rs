@@ -162,7 +162,7 @@ impl Advice {
     }
 
     pub fn applied_to(&self, config: &VmConfig) -> VmConfig {
-        let settings = Vec::from_iter(self.lines.iter().map(|line| &line.setting));
+        let settings: Vec<_> = self.lines.iter().map(|line| &line.setting).collect();
         let mut config = virtio_mem::without_ceiling(config, self.plain_memory).with(&settings);
         config.set_own_args(self.own_args(config.own_args()));
         config
@@ -224,7 +224,7 @@ impl Methods {
                 MemoryMethod::Balloon | MemoryMethod::Dimm => VirtioMemUse::Excluded,
                 MemoryMethod::Off => VirtioMemUse::Ignored,
             },
-            plain_memory: configured.before_prepare.memory.filter(|_| is_required),
+            plain_memory: if is_required { configured.before_prepare.memory } else { None },
             vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
             cpu_limit: own.cpu.method == CpuMethod::Cpulimit,
             is_cpu_method_named: own.cpu.method != CpuMethod::Auto,
@@ -383,9 +383,11 @@ impl<'a> Adviser<'a> {
         step.and_then(|step| {
             let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
             let next = self.config.with(&settings);
-            let obstacles = resource
-                .filter(|_| !step.is_empty())
-                .map(|it| self.places.obstacles_of(&[it], &next));
+            let obstacles = if !step.is_empty() {
+                resource.map(|it| self.places.obstacles_of(&[it], &next))
+            } else {
+                None
+            };
             if let Some(obstacle) = obstacles.iter().flatten().next() {
                 return Err(obstacle.why().to_owned());
             }

@@ -163,7 +163,8 @@ async fn wait(
     stderr: &mut Capture,
     limit: impl Future<Output = ()>,
 ) -> Termination {
-    let (out, err) = (child.stdout.take(), child.stderr.take());
+    let out = child.stdout.take();
+    let err = child.stderr.take();
     let stdin = child.stdin.take();
     let writing = async {
         if let Some(mut stdin) = stdin {

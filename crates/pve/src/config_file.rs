@@ -254,8 +254,10 @@ impl VmConfig {
             return Self::parse_container(text);
         }
         let mut config = Self::default();
-        let (mut sockets, mut smp) = (None, None);
-        let (mut pending, mut sets_memory) = (BTreeSet::new(), false);
+        let mut sockets = None;
+        let mut smp = None;
+        let mut pending = BTreeSet::new();
+        let mut sets_memory = false;
         let mut section = Section::Active;
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim_end();
@@ -361,7 +363,7 @@ impl VmConfig {
             "template" => self.template = value::boolean(text)?,
             "onboot" => self.starts_with_node = value::boolean(text).is_ok_and(|onboot| onboot),
             _ if numbered(key, "numa") => {
-                (self.numa_nodes).insert(key.to_owned(), value::numa_memory(text));
+                self.numa_nodes.insert(key.to_owned(), value::numa_memory(text));
                 self.bound_to.extend(value::bound_nodes(text));
             }
             _ if numbered(key, "virtiofs") => self.virtiofs = true,

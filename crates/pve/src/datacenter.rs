@@ -148,7 +148,7 @@ impl Datacenter {
     /// The command that registers `more` in addition to the registered tags.
     pub fn register(&self, more: &[String]) -> String {
         let all: BTreeSet<&str> =
-            (self.registered_tags.iter().chain(more)).map(String::as_str).collect();
+            self.registered_tags.iter().chain(more).map(String::as_str).collect();
         let all: Vec<&str> = all.into_iter().collect();
         format!("pvesh set /cluster/options --registered-tags '{}'", all.join(";"))
     }

@@ -107,7 +107,7 @@ impl Dialog {
         let mut line = serde_json::to_vec(&NumberedQuestion { id, question })
             .map_err(|e| format!("cannot be asked: {e}"))?;
         line.push(b'\n');
-        (self.stdin.write_all(&line)).map_err(|_| "has ended".to_owned())?;
+        self.stdin.write_all(&line).map_err(|_| "has ended".to_owned())?;
         let answer = self.lines.recv_timeout(limit).map_err(|e| match e {
             RecvTimeoutError::Timeout => format!("did not answer within {} s", limit.as_secs()),
             RecvTimeoutError::Disconnected => "has ended".to_owned(),
@@ -148,10 +148,12 @@ fn next_line(from: &mut impl BufRead) -> Option<Vec<u8>> {
 /// the program.
 fn pass_on(stderr: impl Read, mut log: impl FnMut(&str)) {
     let mut stderr = BufReader::new(stderr);
-    let (mut began, mut lines) = (Instant::now(), 0);
+    let mut began = Instant::now();
+    let mut lines = 0;
     while let Some(line) = next_line(&mut stderr) {
         if began.elapsed() >= MINUTE {
-            (began, lines) = (Instant::now(), 0);
+            began = Instant::now();
+            lines = 0;
         }
         lines += 1;
         if lines <= LINES_A_MINUTE {

@@ -186,7 +186,8 @@ impl GuestAgents {
 
     /// Visits `vm` until its late answer has come, or for the time of its `rest`.
     async fn collect_late_answer(&self, vm: VmId, rest: Duration) {
-        let (began, mut pause) = (Instant::now(), FIRST_COLLECTION);
+        let began = Instant::now();
+        let mut pause = FIRST_COLLECTION;
         while began.elapsed() + pause < rest {
             sleep(pause).await;
             pause = FIRST_REST.min(2 * pause);
@@ -220,7 +221,8 @@ impl GuestAgents {
             }
             sleep(LOCK_PAUSE).await;
         }
-        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         let text = blocking(move || pmxcfs::read_vm_config(&layout, &node, vm)).await?;
         let config = VmConfig::parse(
             &text.ok_or_else(|| GuestAgentError::unreachable("the VM has left the node"))?,

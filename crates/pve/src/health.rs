@@ -44,7 +44,7 @@ pub async fn checks(layout: &Layout, pvesh: &Pvesh) -> Vec<Check> {
         config_file(&layout.config_file()),
         Some(search_processes(layout).await),
     ];
-    Vec::from_iter(results.into_iter().flatten().map(Check::from_result))
+    results.into_iter().flatten().map(Check::from_result).collect()
 }
 
 async fn version(pvesh: &Pvesh) -> Result<String, String> {
@@ -135,7 +135,9 @@ fn other_autoscaler(layout: &Layout) -> Result<String, String> {
         let mut names = words.filter_map(|word| word.rsplit('/').next().map(str::to_owned));
         let is_python = names.next().is_some_and(|name| name.starts_with("python"));
         let script = names.find(|name| !name.starts_with('-'));
-        if let (true, Some(script)) = (number && is_python, script)
+        if number
+            && is_python
+            && let Some(script) = script
             && OTHERS.contains(&script.as_str())
         {
             let pid = sanitize(&entry.file_name().to_string_lossy(), 20);

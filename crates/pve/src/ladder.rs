@@ -161,7 +161,9 @@ impl Ladder {
 
     /// The possible sizes in ascending order, from no DIMM to the maximum.
     pub fn sizes(&self) -> impl Iterator<Item = Mib> + use<> {
-        let (mut total, first, most) = (self.fixed, self.first, self.most);
+        let mut total = self.fixed;
+        let first = self.first;
+        let most = self.most;
         let plugged = (0..self.slots).map(move |slot| {
             total = total + Mib(first.0 << (slot / PER_SIZE));
             total

@@ -33,7 +33,8 @@ impl Launch {
         let mut launch = Self::default();
         let mut dimms = Mib::ZERO;
         for pair in words.windows(2) {
-            let (option, value) = (pair[0].trim_start_matches('-'), pair[1].as_str());
+            let option = pair[0].trim_start_matches('-');
+            let value = pair[1].as_str();
             if !pair[0].starts_with('-') {
                 continue;
             }
@@ -64,15 +65,17 @@ impl Launch {
 pub(super) fn deflate_on_oom(words: &[impl AsRef<str>]) -> Option<bool> {
     const NAME: &str = "deflate-on-oom";
     const DRIVERS: [&str; 2] = ["virtio-balloon-pci", "virtio-balloon-device"];
-    let (mut global, mut of_device) = (None, None);
+    let mut global = None;
+    let mut of_device = None;
     for pair in words.windows(2) {
-        let (option, value) = (pair[0].as_ref(), pair[1].as_ref());
+        let option = pair[0].as_ref();
+        let value = pair[1].as_ref();
         let of = |owner: &str| property(value.strip_prefix(owner)?.strip_prefix('.')?, NAME);
         match option.strip_prefix("--").or(option.strip_prefix('-')) {
             Some("global") => {
                 let is_long_form = property(value, "property") == Some(NAME)
                     && property(value, "driver").is_some_and(|name| DRIVERS.contains(&name));
-                let long = property(value, "value").filter(|_| is_long_form);
+                let long = if is_long_form { property(value, "value") } else { None };
                 global = DRIVERS.into_iter().find_map(of).or(long).or(global);
             }
             Some("set") => of_device = of("device.balloon0").or(of_device),

@@ -89,7 +89,8 @@ pub(crate) fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
     }
     let fields: Vec<&str> = fields.split(':').collect();
     let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
-    let (total, used) = (number(7)?, number(8)?);
+    let total = number(7)?;
+    let used = number(8)?;
     let available = number(15).unwrap_or_else(|| total.saturating_sub(used));
     // The status lacks the minimum of the ARC, so its default counts (OpenZFS: arc.c: arc_c_min).
     let arc = number(16).unwrap_or(0).saturating_sub(total / 32);
@@ -104,7 +105,8 @@ pub(crate) fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
 /// The memory that the guest `vm` uses with its page cache, as its node has last reported it. Unlike `maxmem`, this includes virtio-mem
 /// (QemuServer.pm: vmstatus; pvestatd.pm: update_qemu_status).
 pub fn reported_memory(layout: &Layout, vm: VmId) -> Option<Mib> {
-    let (id, mut found) = (vm.to_string(), None);
+    let id = vm.to_string();
+    let mut found = None;
     let read = read_lines(&layout.rrd(), |line| match guest_fields(line, &id) {
         Some(mut fields) => {
             found = fields.nth(8).and_then(|bytes| bytes.parse().ok());

@@ -34,7 +34,7 @@ fn set_once(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::
     let (pids, raised, file, value) = match kind {
         GuestKind::Qemu => {
             let process = QemuProcess::find(layout, vm).map_err(io::Error::other)?;
-            let pids = Vec::from_iter(process.map(|process| process.pid()));
+            let pids: Vec<_> = process.map(|process| process.pid()).into_iter().collect();
             (pids, OF_QEMU, "oom_score_adj", OF_QEMU)
         }
         GuestKind::Lxc => {
@@ -48,8 +48,7 @@ fn set_once(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::
         let process = layout.proc().join(pid.to_string());
         // A process can end at any time.
         if read_counters(&process.join("oom_score_adj")).is_ok_and(|score| score.trim() == from) {
-            let opened =
-                (fs::OpenOptions::new().write(true).truncate(true)).open(process.join(file));
+            let opened = fs::OpenOptions::new().write(true).truncate(true).open(process.join(file));
             match opened.and_then(|mut file| file.write_all(value.as_bytes())) {
                 Err(error) if error.kind() != ErrorKind::NotFound && process.exists() => {
                     return Err(error);
@@ -65,7 +64,8 @@ fn set_once(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::
 fn processes(top: &Path) -> Vec<u32> {
     // The container can create groups of its own, without any limit.
     const MOST_GROUPS: usize = 4096;
-    let (mut groups, mut pids) = (vec![top.to_owned()], Vec::new());
+    let mut groups = vec![top.to_owned()];
+    let mut pids = Vec::new();
     for _ in 0..MOST_GROUPS {
         let Some(group) = groups.pop() else { break };
         let listed = read_text(&group.join("cgroup.procs")).unwrap_or_default();

@@ -7,7 +7,8 @@ use vm_autoscale_host::paths::Layout;
 
 /// The first three numbers of the installed version of `package`. Blocks.
 pub(crate) fn version(layout: &Layout, package: &str) -> Option<[u32; 3]> {
-    let (mut is_package, mut version) = (false, Vec::<u32>::new());
+    let mut is_package = false;
+    let mut version = Vec::<u32>::new();
     let read = read_lines(&layout.root().join("var/lib/dpkg/status"), |line| {
         match line.trim_end().split_once(": ") {
             Some(("Package", name)) => is_package = name == package,

@@ -194,9 +194,8 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
         .and_then(|rest| rest.strip_suffix("/KVM").or(rest.strip_suffix("/TCG")))
         .and_then(|index| index.parse().ok());
     let thread_id = directory.file_name().and_then(|name| name.to_str());
-    let (Some(index), Some(thread_id)) = (index, thread_id.and_then(|id| id.parse().ok())) else {
-        return Ok(None);
-    };
+    let Some(index) = index else { return Ok(None) };
+    let Some(thread_id) = thread_id.and_then(|id| id.parse().ok()) else { return Ok(None) };
     let schedstat = read_counters(&directory.join("schedstat")).ok();
     let (time, waited) = match schedstat.as_deref().and_then(parse_schedstat) {
         Some((time, waited)) => (time, Some(waited)),
@@ -210,7 +209,8 @@ fn vcpu_thread(directory: &Path) -> Result<Option<VcpuThread>, ReadError> {
 /// file is missing or contains zeroes.
 fn parse_schedstat(text: &str) -> Option<(Duration, Duration)> {
     let mut numbers = text.split_whitespace().map(str::parse::<u64>);
-    let (ran, waited) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+    let ran = numbers.next()?.ok()?;
+    let waited = numbers.next()?.ok()?;
     (ran > 0).then(|| (Duration::from_nanos(ran), Duration::from_nanos(waited)))
 }
 

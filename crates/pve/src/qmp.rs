@@ -56,7 +56,8 @@ async fn until_whole<T, F: Future<Output = T>>(
 ) -> T {
     let mut misses = 0;
     loop {
-        let (limit, began) = (borrow_after(misses), Instant::now());
+        let limit = borrow_after(misses);
+        let began = Instant::now();
         let result = visit(limit).await;
         if whole(&result) || began.elapsed() < limit || limit == LONG_BORROW {
             return result;

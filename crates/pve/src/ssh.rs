@@ -123,7 +123,9 @@ pub async fn ask_nodes_within<T: DeserializeOwned>(
     let words = ["--output-format", "json"].iter().chain(words);
     let request = Request { words: words.map(|word| (*word).to_owned()).collect(), columns: None };
     let start = |(node, member): (NodeName, Member)| {
-        let (layout, name, request) = (layout.clone(), node.clone(), request.clone());
+        let layout = layout.clone();
+        let name = node.clone();
+        let request = request.clone();
         let run = async move {
             let asked = run_on(&layout, &name, &member, &request, within);
             wait_for(&name, within, show, Box::pin(asked)).await
@@ -131,7 +133,7 @@ pub async fn ask_nodes_within<T: DeserializeOwned>(
         (node, tokio::spawn(run))
     };
     let mut answers = Vec::new();
-    for (node, running) in Vec::from_iter(nodes.into_iter().map(start)) {
+    for (node, running) in nodes.into_iter().map(start).collect::<Vec<_>>() {
         let answer = match running.await {
             Ok(answer) => answer.map_err(|none| none.why).and_then(|it| it.json()),
             Err(e) => Err(e.to_string()),
@@ -148,12 +150,14 @@ pub async fn wait_for<T>(
     show: impl Fn(String),
     mut answer: impl Future<Output = T> + Unpin,
 ) -> T {
-    let (mut left, mut pause) = (within, SHOWN_AFTER.0);
+    let mut left = within;
+    let mut pause = SHOWN_AFTER.0;
     loop {
         if let Ok(answer) = tokio::time::timeout(pause, &mut answer).await {
             return answer;
         }
-        (left, pause) = (left.saturating_sub(pause), SHOWN_AFTER.1);
+        left = left.saturating_sub(pause);
+        pause = SHOWN_AFTER.1;
         if !left.is_zero() {
             show(format!("waiting for node {node}, for at most {} s more", left.as_secs()));
         }

@@ -143,7 +143,8 @@ fn plugs(config: &VmConfig, feature: Hotplug) -> bool {
 
 fn cpu_count(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     let most = config.all_cores();
-    let slots = config.vcpu_slots.filter(|_| !config.has_broken_args).map(VcpuSlots::count);
+    let slots =
+        if !config.has_broken_args { config.vcpu_slots.map(VcpuSlots::count) } else { None };
     match slots {
         Some(slots) if config.plugged_vcpus() > slots || config.numa && most > slots => {
             return refused(format!("it has more cores than the {slots} vCPU slots in args"));
@@ -208,7 +209,10 @@ fn devices_in_slots(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
 fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
     // Memory hotplug needs NUMA, whose nodes list the CPUs of the configuration, not those of `-smp`.
     let option = memory_argument(config).or(config.args.first_of(&["smp"]));
-    let option = option.filter(|_| plugs(config, Hotplug::Memory))?;
+    if !plugs(config, Hotplug::Memory) {
+        return None;
+    }
+    let option = option?;
     unknown(format!("args sets -{option}, which may be incompatible with memory hotplug"))
 }
 

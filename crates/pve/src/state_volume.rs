@@ -79,7 +79,8 @@ impl StateVolume {
             "suspending" => (SaveKind::Hibernation, lines),
             "snapshot" => {
                 // A killed task leaves its unfinished snapshot behind.
-                let unfinished = (lines.snapshots())
+                let unfinished = lines
+                    .snapshots()
                     .filter(|(_, section)| section.active("snapstate") == Some("prepare"));
                 let newest = unfinished.max_by_key(|(time, _)| time.parse::<u64>().ok())?;
                 (SaveKind::Snapshot, newest.1)

@@ -73,7 +73,8 @@ where
     K: FromStr<Err: std::fmt::Display> + Ord,
     V: DeserializeOwned,
 {
-    let (mut readable, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
+    let mut readable = BTreeMap::new();
+    let mut unreadable = BTreeMap::new();
     for (key, value) in raw {
         let item = key.parse().map_err(|error: K::Err| error.to_string());
         let item = item.and_then(|key: K| {

@@ -97,7 +97,8 @@ pub struct Skipped {
 /// # Errors
 /// When a file exists but cannot be read. Without files, the history is empty.
 pub fn read(directory: &Path) -> io::Result<(Vec<Event>, Skipped)> {
-    let (mut events, mut skipped) = (Vec::new(), Skipped::default());
+    let mut events = Vec::new();
+    let mut skipped = Skipped::default();
     for path in [rotated_file(directory), current_file(directory)] {
         let read = read_lines(&path, |line| {
             match Event::decode(line) {

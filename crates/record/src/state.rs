@@ -261,7 +261,7 @@ impl VmState {
     pub fn missing_step(&self, resource: Resource) -> Option<String> {
         let range = self.ranges.iter().find(|it| it.resource == resource)?;
         let step = range.acts_when(&self.resource(resource).reason);
-        step.filter(|_| self.kind == GuestKind::Qemu)
+        if self.kind == GuestKind::Qemu { step } else { None }
     }
 
     pub fn resource(&self, resource: Resource) -> &ResourceState {
@@ -280,7 +280,9 @@ impl VmState {
     ) -> Option<Self> {
         let [cpu, memory] = verdicts else { return None };
         let view = snapshot.vms.get(&cpu.vm)?;
-        let (vm, kind, at) = (view.id, view.kind(), snapshot.at);
+        let vm = view.id;
+        let kind = view.kind();
+        let at = snapshot.at;
         let limits = snapshot.limits.get(&vm);
         let hints = snapshot.hints.iter().filter(|hint| hint.vm == vm);
         let mut memory = ResourceState::new(kind, memory, at, last(vm, Resource::Memory));
@@ -310,8 +312,7 @@ impl VmState {
                 .unwrap_or_default(),
             auto_ballooning: view.memory.auto_ballooning().can_lower(),
             memory_target: plan.live.targets.get(&vm).cloned(),
-            configured_memory: (plan.live.configured.get(&vm))
-                .map(|size| view.memory.usable(*size)),
+            configured_memory: plan.live.configured.get(&vm).map(|size| view.memory.usable(*size)),
             windows: cpu.windows.clone(),
             hints: hints.cloned().collect(),
             limits: limits.map(|limits| limits.allowed(&cpu.allow)).unwrap_or_default(),

@@ -183,7 +183,9 @@ impl ProblemTracker {
         let is_joining = self.booted.is_some_and(|at| now.since(at) < JOINS_WITHIN);
         for (what, (vm, kind)) in found {
             // A guest problem can turn into a node problem.
-            if let (None, Some(problem)) = (&vm, self.problems.get_mut(&what)) {
+            if vm.is_none()
+                && let Some(problem) = self.problems.get_mut(&what)
+            {
                 problem.vm = None;
             }
             let delay = if may_be_booting(&what, snapshot) {
@@ -197,7 +199,8 @@ impl ProblemTracker {
                 report_delay(&what)
             };
             // A program can be killed long before this counts as a problem.
-            if let (Problem::UnconfirmedNeed(id), Some(guest)) = (&what, &vm)
+            if let Problem::UnconfirmedNeed(id) = &what
+                && let Some(guest) = &vm
                 && !self.problems.contains_key(&what)
                 && self.logged.is_new(&what.to_string())
             {
@@ -213,7 +216,9 @@ impl ProblemTracker {
                 returned,
                 kind: kind.clone(),
             });
-            (problem.kind, problem.last_found, problem.gone) = (kind, now, None);
+            problem.kind = kind;
+            problem.last_found = now;
+            problem.gone = None;
             if !problem.reported && now.since(problem.since) >= delay {
                 problem.reported = true;
                 match self.earlier.confirm(&what) {
@@ -275,7 +280,7 @@ impl ProblemTracker {
             comes_and_goes: problem.returned,
             why: problem.sentence(),
         };
-        let mut problems = Vec::from_iter(reported.map(lasting));
+        let mut problems: Vec<_> = reported.map(lasting).collect();
         // A lasting problem already shows a shortage that has had no other warning.
         let is_shown = |warned: &&Warned| {
             !problems.iter().any(|it| {
@@ -297,8 +302,11 @@ impl ProblemTracker {
         let general = Problem::Failover(FailoverRisk::Memory);
         let is_failover =
             |it: &&LastingProblem| matches!(Problem::from(it.what.clone()), Problem::Failover(_));
-        let other =
-            problems.iter().find(is_failover).filter(|_| !self.is_reported(&general)).cloned();
+        let other = if !self.is_reported(&general) {
+            problems.iter().find(is_failover).cloned()
+        } else {
+            None
+        };
         problems.extend(other.map(|other| LastingProblem { what: general.to_string(), ..other }));
         problems
     }
@@ -310,11 +318,13 @@ impl ProblemTracker {
         snapshot: &Snapshot,
         plan: &Plan,
     ) -> Vec<(Option<VmRef>, EventKind)> {
-        let (now, mut events) = (snapshot.at, Vec::new());
+        let now = snapshot.at;
+        let mut events = Vec::new();
         self.ended.retain(|_, at| now.since(*at) < RECURRENCE_WINDOW);
         self.has_lost_quorum &= self.problems.contains_key(&Problem::Quorum);
         self.has_lost_quorum |= snapshot.cluster.quorate.get() == Some(false);
-        let (ended, has_lost_quorum) = (&mut self.ended, self.has_lost_quorum);
+        let ended = &mut self.ended;
+        let has_lost_quorum = self.has_lost_quorum;
         let report = self.report.as_deref();
         self.problems.retain(|what, problem| {
             if found.contains_key(what) {
@@ -325,7 +335,8 @@ impl ProblemTracker {
             let absence = absence(what, problem.vm.as_ref(), snapshot, plan);
             // A problem does not return after a release, a move or the undo of `rightsize`.
             let can_return = match (what, &absence) {
-                (Problem::Rightsized(vm), _) => (report.and_then(|report| report.guest(*vm)))
+                (Problem::Rightsized(vm), _) => report
+                    .and_then(|report| report.guest(*vm))
                     .is_some_and(|guest| guest.rightsized.is_some()),
                 (Problem::HostFull(_), _) => true,
                 (_, Absence::NotJudged(ProblemEnd::NotManaged | ProblemEnd::Moved)) => false,
@@ -416,7 +427,9 @@ impl ProblemTracker {
             degraded(Problem::Killed(*victim), kill.vm.clone(), kill.why.clone());
         }
         for vm in snapshot.vms.values() {
-            if let (Some(Hold::HandOver { why }), true) = (&vm.hold, vm.owner == snapshot.node) {
+            if let Some(Hold::HandOver { why }) = &vm.hold
+                && vm.owner == snapshot.node
+            {
                 degraded(Problem::Facts(vm.id), vm_ref(vm.id), present::unchanged(why));
             }
         }
@@ -463,7 +476,7 @@ impl ProblemTracker {
                 _ => (None, full.to_string()),
             };
             // The users of one guest must not read about another guest.
-            let vm = vm.filter(|_| full.migration.is_none());
+            let vm = if full.migration.is_none() { vm } else { None };
             found.insert(Problem::HostFull(resource), (vm, EventKind::HostLimit { resource, why }));
         }
         found
@@ -527,7 +540,8 @@ fn problem<'a>(
     settings: &Settings,
     assessed: impl Fn() -> Option<&'a GuestNeed>,
 ) -> Option<(Problem, EventKind)> {
-    let (vm, resource) = (verdict.vm, verdict.resource);
+    let vm = verdict.vm;
+    let resource = verdict.resource;
     let why = match verdict.reason {
         Reason::AtMax { .. } | Reason::AtCeiling { .. } => verdict.way_to_grow(assessed()),
         Reason::VcpusFollowMemory { .. } => {

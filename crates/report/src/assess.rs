@@ -50,7 +50,7 @@ impl Assessor {
         let candidate = self.facts.datacenter.candidate(reading.guest.id, &config);
         let settings = self.settings_of(&candidate, &config);
         let judge = |resource, [has, usable, own, now]: [Option<f64>; 4], past: Past| {
-            let Some(has) = has.filter(|_| reading.power != Power::Stopped) else {
+            let (Some(has), false) = (has, reading.power == Power::Stopped) else {
                 let is_stopped = reading.power == Power::Stopped;
                 return ResourceNeed {
                     verdict: if is_stopped { SizeVerdict::Stopped } else { SizeVerdict::Unknown },
@@ -78,12 +78,12 @@ impl Assessor {
                     usable: usable.unwrap_or(has),
                     own,
                     pending: resized.filter(|it| it.pending).map(|it| it.to),
-                    cut_at: rightsized.filter(|_| is_cut).map(|done| done.at),
+                    cut_at: if is_cut { rightsized.map(|done| done.at) } else { None },
                     minimum,
                 },
                 now,
                 counted_kills: if is_memory { reading.kills } else { 0 },
-                most_used: reading.most_used.filter(|_| is_memory).map(Mib::as_f64),
+                most_used: if is_memory { reading.most_used.map(Mib::as_f64) } else { None },
                 past,
                 guest: &resize,
             };
@@ -98,7 +98,8 @@ impl Assessor {
                 (Ok(settings), Some(size))
                     if !resize.can_grow(resource.amount(size), settings, &configured) =>
                 {
-                    (need.grow_to, need.cannot_grow) = (None, true);
+                    need.grow_to = None;
+                    need.cannot_grow = true;
                 }
                 (Ok(_), _) => {}
                 (Err(why), _) => {
@@ -159,10 +160,12 @@ impl Assessor {
 
         let excluded = self.settings.exclusion(&candidate).is_some();
         if excluded {
-            (cpu, memory) = (without_advice(cpu), without_advice(memory));
+            cpu = without_advice(cpu);
+            memory = without_advice(memory);
         }
         let occupied = if config.is_pinned() { Some(config.memory) } else { reading.occupied };
-        memory.occupied = occupied.filter(|_| reading.power != Power::Stopped).map(Mib::as_f64);
+        memory.occupied =
+            if reading.power != Power::Stopped { occupied.map(Mib::as_f64) } else { None };
         memory.overhead = self.facts.overheads.get(&reading.guest.id).map(|size| size.as_f64());
         if managed && reading.guest.kind == GuestKind::Qemu {
             let next = config.next();
@@ -248,7 +251,8 @@ fn advise_memory_for_vcpus(
     cpu.advised = None;
     cpu.grow_to = None;
     if is_at_own_limit
-        && let (Some(cores), Some(recommended)) = (cpu.has, cpu.size)
+        && let Some(cores) = cpu.has
+        && let Some(recommended) = cpu.size
         && let Some(peak) = memory.peak
     {
         let size = resize.sufficient(Resource::Memory.amount(peak * recommended / cores));
@@ -320,7 +324,8 @@ fn next_commands(
     can_opt_in: bool,
     can_get_balloon: impl Fn() -> bool,
 ) -> Vec<NextCommand> {
-    let (id, is_vm) = (guest.vmid, guest.kind == GuestKind::Qemu);
+    let id = guest.vmid;
+    let is_vm = guest.kind == GuestKind::Qemu;
     let mut next = Vec::new();
     let mut offer = |command: String, effect: &str| {
         let effect = effect.to_owned();
@@ -334,7 +339,9 @@ fn next_commands(
             "The guest needs more than rightsize gave it. Restore the previous size",
         );
     }
-    if let Some(command) = guest.grow_command().filter(|_| can_opt_in || guest.managed) {
+    if (can_opt_in || guest.managed)
+        && let Some(command) = guest.grow_command()
+    {
         let effect = match guest.growth_step() {
             Some(GrowthStep::Range(maximums)) => {
                 let select = if guest.managed {

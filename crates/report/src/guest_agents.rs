@@ -81,7 +81,8 @@ pub(crate) async fn add_needs(
     for group in asked.chunks_mut(AT_A_TIME) {
         let mut visits = JoinSet::new();
         for (index, reading) in group.iter().enumerate() {
-            let (agents, vm) = (agents.clone(), reading.guest.id);
+            let agents = agents.clone();
+            let vm = reading.guest.id;
             visits.spawn(async move { (index, agents.memory_need(vm).await) });
         }
         while let Some(ended) = visits.join_next().await {

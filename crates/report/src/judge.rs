@@ -94,7 +94,8 @@ impl Observed<'_> {
             self.past.recorded_peak = peaks.chain(self.past.recorded_peak).reduce(f64::max);
         }
         self.end_remedied_pressure_events();
-        let (Sizes { has, own, .. }, length) = (self.sizes, self.past.length());
+        let Sizes { has, own, .. } = self.sizes;
+        let length = self.past.length();
         let mut need = ResourceNeed {
             has: Some(has),
             configured: Some(own),
@@ -219,9 +220,8 @@ impl Observed<'_> {
         let grows = (need.is_starved() || is_tight) && size > has.max(own);
         let is_in_reach = self.reach().is_some_and(|(_, most)| most >= size);
         // The agent grows a guest for its cache only up to the configured size.
-        let lasting = Vec::from_iter(
-            need.pressure_events.iter().filter(|pressure_event| pressure_event.lasts),
-        );
+        let lasting: Vec<_> =
+            need.pressure_events.iter().filter(|pressure_event| pressure_event.lasts).collect();
         let is_for_cache = matches!(lasting[..], [pressure_event] if pressure_event.kind == PressureKind::CacheMisses);
         need.grow_to = (grows && !is_in_reach && !is_for_cache).then_some(size);
 
@@ -259,7 +259,10 @@ impl Observed<'_> {
 
     /// The agent reads an unmanaged guest only every ten seconds, so it can have missed that the guest has grown.
     fn end_remedied_pressure_events(&mut self) {
-        for pressure_event in self.past.pressure_events.iter_mut().filter(|_| !self.managed) {
+        if self.managed {
+            return;
+        }
+        for pressure_event in &mut self.past.pressure_events {
             pressure_event.lasts &= pressure_event.size * 1.02 >= self.sizes.usable;
         }
     }
@@ -269,14 +272,16 @@ impl Observed<'_> {
         let mut pressure_events = self.past.pressure_events.clone();
         pressure_events.sort_by(|a, b| {
             let by_kind = (a.kind, b.lasts).cmp(&(b.kind, a.lasts));
-            (by_kind.then(b.size.total_cmp(&a.size))).then(b.last.cmp(&a.last))
+            by_kind.then(b.size.total_cmp(&a.size)).then(b.last.cmp(&a.last))
         });
         pressure_events.dedup_by_key(|pressure_event| pressure_event.kind);
         pressure_events
     }
 
     fn kills(&self) -> impl Iterator<Item = &PressureEvent> {
-        (self.past.pressure_events.iter())
+        self.past
+            .pressure_events
+            .iter()
             .filter(|pressure_event| pressure_event.kind == PressureKind::OomKill)
     }
 
@@ -361,7 +366,7 @@ impl Observed<'_> {
 
     /// The maximum of a managed guest, and the time since which it has that maximum.
     fn reach(&self) -> Option<(Moment, f64)> {
-        self.past.maximum.filter(|_| self.managed)
+        if self.managed { self.past.maximum } else { None }
     }
 
     /// The size that the guest could have now in place of the `size` that it had at `then`. A shortage below the present
@@ -390,7 +395,8 @@ impl Observed<'_> {
                 .then(|| span.length.mul_f64(fraction))
         };
         let coarse = self.past.spans.iter().filter(|span| !is_fine(span));
-        let (all, fine) = (self.past.length(), self.time_full(is_fine));
+        let all = self.past.length();
+        let fine = self.time_full(is_fine);
         is_often(self.time_full(|_| true), all)
             || (is_often(fine, self.past.time_with(is_fine))
                 && is_often(fine + coarse.filter_map(most_full).sum::<Duration>(), all))
@@ -417,13 +423,16 @@ impl Observed<'_> {
                 && self.reach().is_none_or(|(_, most)| pressure_event.size * 1.02 >= most)
         };
         let days = self.past.pressure_events.iter().filter(counts);
-        BTreeSet::from_iter(days.map(|pressure_event| pressure_event.last.minute() / 1440)).len()
+        days.map(|pressure_event| pressure_event.last.minute() / 1440)
+            .collect::<BTreeSet<_>>()
+            .len()
             >= STARVED_DAYS
     }
 
     /// The CPU usage of some hours says nothing about a day.
     fn is_idle(&self) -> bool {
-        let (quiet, all) = (self.past.time_with(|span| span.peak < IDLE_CORES), self.past.length());
+        let quiet = self.past.time_with(|span| span.peak < IDLE_CORES);
+        let all = self.past.length();
         let is_busy_now = self.now.is_some_and(|now| now >= BUSY_CORES);
         self.resource == Resource::Cpu
             && !is_busy_now

@@ -44,7 +44,8 @@ pub async fn this_node(
         for failed in readings.iter_mut().filter(|it| it.memory_need.is_err()) {
             let same = first.iter().find(|it| it.guest.id == failed.guest.id);
             if let Some(known) = same.filter(|it| it.memory_need.is_ok()) {
-                (failed.memory, failed.memory_need) = (known.memory, known.memory_need.clone());
+                failed.memory = known.memory;
+                failed.memory_need = known.memory_need.clone();
             }
         }
     }
@@ -63,10 +64,11 @@ pub async fn one_guest(
     vm: VmId,
     is_managed: bool,
 ) -> Option<GuestNeed> {
-    let (node, list) = (node_name(layout).ok()?, VmList::read(layout).ok()?);
+    let node = node_name(layout).ok()?;
+    let list = VmList::read(layout).ok()?;
     let kind = list.get(vm).filter(|listed| listed.node == node)?.kind?;
     let guests = vec![LocalGuest::read(layout, &node, vm, kind)];
-    let managed = BTreeSet::from_iter(is_managed.then_some(vm));
+    let managed: BTreeSet<_> = is_managed.then_some(vm).into_iter().collect();
     let mut report =
         this_node(layout, &node, settings, guests, &managed, &BTreeSet::new(), drop).await;
     report.guests.pop()
@@ -81,8 +83,10 @@ pub(crate) async fn from_readings(
     at_a_time: usize,
     progress: impl Fn(usize),
 ) -> NeedReport {
-    let (layout, node, ids) = (sources.layout.clone(), sources.node.clone(), managed.clone());
-    let all = Vec::from_iter(readings.iter().map(|reading| reading.guest.id));
+    let layout = sources.layout.clone();
+    let node = sources.node.clone();
+    let ids = managed.clone();
+    let all: Vec<_> = readings.iter().map(|reading| reading.guest.id).collect();
     let assessor = Assessor {
         at: sources.now,
         node: sources.node.clone(),
@@ -93,7 +97,8 @@ pub(crate) async fn from_readings(
         settings,
     };
     let sources = Arc::new(sources);
-    let (mut waiting, mut running) = (readings.into_iter(), JoinSet::new());
+    let mut waiting = readings.into_iter();
+    let mut running = JoinSet::new();
     let mut guests = Vec::new();
     loop {
         for reading in waiting.by_ref().take(at_a_time - running.len()) {

@@ -47,7 +47,8 @@ impl NodeFacts {
         let mut prepared = BTreeSet::new();
         let mut rightsized = BTreeMap::new();
         for guest in guests.iter().filter_map(|vm| OwnedConfig::read(&files, node, *vm).ok()) {
-            let (vm, preparation) = (guest.vm, guest.known_preparation(&files));
+            let vm = guest.vm;
+            let preparation = guest.known_preparation(&files);
             baselines.extend(guest.baseline.as_ref().map(|baseline| (vm, baseline.own)));
             overheads.extend(preparation.overhead().map(|overhead| (vm, overhead)));
             prepared.extend(preparation.is_prepared().then_some(vm));

@@ -15,7 +15,7 @@ pub fn page(report: &NeedReport) -> Result<String, Error> {
         let nodes = failover.nodes.iter();
         let nodes =
             nodes.map(|it| vec![it.node.to_string(), it.ha.text.clone(), it.all.text.clone()]);
-        context! { summary => failover.summary.clone(), nodes => Vec::from_iter(nodes) }
+        context! { summary => failover.summary.clone(), nodes => nodes.collect::<Vec<_>>() }
     });
     let values = context! {
         failover,
@@ -29,7 +29,7 @@ pub fn page(report: &NeedReport) -> Result<String, Error> {
         excess => words::gib(totals.excess_mib),
         freed => words::gib(totals.freed_mib),
         live => words::gib(totals.freed_live_mib),
-        guests => Vec::from_iter(report.guests.iter().map(guest)),
+        guests => report.guests.iter().map(guest).collect::<Vec<_>>(),
     };
     Environment::new().render_named_str("page.html", include_str!("page.html"), values)
 }
@@ -49,7 +49,7 @@ fn guest(guest: &GuestNeed) -> Value {
         verdict_word => guest.verdict_word(),
         resources => Resource::ALL.map(|r| resource(r, guest.resource(r))).to_vec(),
         remarks => words::remarks(guest),
-        next => Vec::from_iter(next),
+        next => next.collect::<Vec<_>>(),
     }
 }
 
@@ -67,7 +67,7 @@ fn resource(resource: Resource, need: &ResourceNeed) -> Value {
     let amount = |value: Option<f64>| {
         value.map_or_else(String::new, |value| resource.amount(need.shown(value)).to_string())
     };
-    let size = need.size.filter(|_| need.size != need.has);
+    let size = if need.size != need.has { need.size } else { None };
     context! {
         name => resource.to_string(),
         verdict => need.verdict.to_string(),
@@ -78,7 +78,7 @@ fn resource(resource: Resource, need: &ResourceNeed) -> Value {
         provisional => need.provisional,
         time => words::time(need.days),
         width => values.len(),
-        bars => String::from_iter(bars),
+        bars => bars.collect::<String>(),
         has_y => need.has.map(y).unwrap_or_default(),
         size_y => size.map(y).unwrap_or_default(),
         reasons => words::reasons(resource, need),

@@ -53,7 +53,8 @@ impl Tenure {
     pub(crate) fn own(self, records: &[CpuRecord], now: Moment) -> &[CpuRecord] {
         let length = |record: &CpuRecord| record.to.since(record.from);
         let is_foreign = |index: usize| {
-            let (record, next) = (&records[index], records.get(index + 1));
+            let record = &records[index];
+            let next = records.get(index + 1);
             let interruption = next.map_or(now, |next| next.from).since(record.to);
             // A step is missing if only a part of it is known.
             let step = length(record).max(next.map_or(Duration::ZERO, length));
@@ -109,7 +110,8 @@ impl Past {
         });
         let recorded = Self::of_samples(spans.collect());
         if recorded.length() > self.length().div_f64(ENOUGH_SAMPLES) {
-            (self.source, self.spans) = (DaysOfData::Records, recorded.spans);
+            self.source = DaysOfData::Records;
+            self.spans = recorded.spans;
         }
     }
 
@@ -174,8 +176,10 @@ impl Sources {
         destroyed: Option<Moment>,
     ) -> [Past; 2] {
         let guest = &reading.guest;
-        let Some(config) = guest.valid_config().ok().filter(|_| reading.power != Power::Stopped)
-        else {
+        if reading.power == Power::Stopped {
+            return no_past();
+        }
+        let Some(config) = guest.valid_config().ok() else {
             return no_past();
         };
         let ([mut cpu, mut memory], assigned) = self.stored(guest, config).await;
@@ -201,7 +205,7 @@ impl Sources {
                 let records = tenure.own(&records, self.now);
                 cpu.prefer_records(records, config);
                 let peaks = records.iter().filter_map(|record| record.memory_peak);
-                memory.recorded_peak = peaks.reduce(f64::max).filter(|_| is_container);
+                memory.recorded_peak = if is_container { peaks.reduce(f64::max) } else { None };
             }
             Err(why) => {
                 cpu.missing = Some(format!("the records of Proxmox VE cannot be read: {why}"));
@@ -221,8 +225,10 @@ impl Sources {
         if self.history_failure.get().is_some() {
             return (no_past(), None);
         }
-        let (path, only) = (self.layout.data_dir().join(FILE), identity(guest, config));
-        let (id, now) = (guest.id, self.now);
+        let path = self.layout.data_dir().join(FILE);
+        let only = identity(guest, config);
+        let id = guest.id;
+        let now = self.now;
         let read = move || {
             let reader = Reader::open(&path)?.restricted_to(Some(only.clone()));
             let assigned = reader.vmid_assigned_at(&only, now)?;

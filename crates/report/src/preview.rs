@@ -27,7 +27,7 @@ pub async fn preview_rightsize(
     let preview = move || {
         let files = Mounted::new(layout.clone()).for_one_pass();
         let account = LazyCell::new(|| account(&layout, &node, &settings));
-        let ids = Vec::from_iter(guests.iter().filter(|it| has_advice(it)).map(|it| it.vmid));
+        let ids: Vec<_> = guests.iter().filter(|it| has_advice(it)).map(|it| it.vmid).collect();
         let datacenter = LazyCell::new(|| read_datacenter(&layout, &ids).unwrap_or_default());
         for need in guests.iter_mut().filter(|it| it.node == node && has_advice(it)) {
             let Ok(guest) = OwnedConfig::read(&files, &node, need.vmid) else {
@@ -58,7 +58,8 @@ pub async fn preview_rightsize(
                     Err(Refusal::Needs(Needed::Memory))
                         if matches!(left_out(size, account.clone()), Ok(Some(_))) =>
                     {
-                        (own.advised, own.no_advice) = (None, Some(NoAdvice::NoCapacity));
+                        own.advised = None;
+                        own.no_advice = Some(NoAdvice::NoCapacity);
                     }
                     _ => {}
                 }

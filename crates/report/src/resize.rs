@@ -80,11 +80,9 @@ impl Resize<'_> {
             Amount::Cpu(cores) => wish.cpu = cores,
             Amount::Memory(memory) => wish.memory = memory,
         }
-        let (next, places, methods) = (
-            self.config.next_as_configured(configured),
-            self.places(),
-            Methods::wanted_by(own, configured),
-        );
+        let next = self.config.next_as_configured(configured);
+        let places = self.places();
+        let methods = Methods::wanted_by(own, configured);
         // A guest is starved of memory only if its balloon driver reports. `prepare` checks that it is the one of Linux.
         let next = next.as_linux();
         let prepared = advice_for(&next, &places, wish, methods).applied_to(&next);

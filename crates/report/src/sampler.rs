@@ -61,7 +61,7 @@ impl Sampler {
 
     /// The report about all guests. Its verdicts are current, and its figures are up to an hour old.
     pub fn report(&self) -> Option<Arc<NeedReport>> {
-        self.verdicts.whole().filter(|_| self.all_guests)
+        if self.all_guests { self.verdicts.whole() } else { None }
     }
 
     /// The same, also while it lacks guests: in the first seconds, and if only managed guests are sampled.
@@ -105,7 +105,8 @@ impl Sampler {
         let is_surveyed =
             |guest: &LocalGuest| (all_guests && is_unmanaged(guest)) || by_guest_agent(guest);
         if let Some((survey, mut readings, by_guest_agents)) = self.surveying.take_result() {
-            (self.survey, self.by_guest_agents) = (Some(survey), by_guest_agents);
+            self.survey = Some(survey);
+            self.by_guest_agents = by_guest_agents;
             readings.retain(|reading| is_surveyed(&reading.guest));
             for reading in &readings {
                 record(recorder, reading, is_unmanaged(&reading.guest), snapshot.at);
@@ -115,7 +116,7 @@ impl Sampler {
         let guests = observer.local_guests();
         let guests = guests.filter(|guest| all_guests || !is_unmanaged(guest));
         let others = observer.running_others().map(|(_, vm)| vm.id).collect();
-        (self.verdicts).tick(&self.layout, snapshot, guests.collect(), &others, recorder, account);
+        self.verdicts.tick(&self.layout, snapshot, guests.collect(), &others, recorder, account);
 
         let slot = snapshot.at.as_millis() / SURVEY_EVERY_MS;
         let is_due =
@@ -127,14 +128,14 @@ impl Sampler {
             self.surveys += 1;
             let guests = observer.local_guests().filter(is_surveyed).collect();
             let allowed = observer.local_guests().filter(by_guest_agent);
-            let allowed = BTreeSet::from_iter(allowed.map(|guest| guest.id));
+            let allowed: BTreeSet<_> = allowed.map(|guest| guest.id).collect();
             let mut known = std::mem::take(&mut self.by_guest_agents);
             let agents = self
                 .guest_agents
                 .get_or_insert_with(|| GuestAgents::new(self.layout.clone(), snapshot.node.clone()))
                 .clone();
-            let (mut survey, layout) =
-                (self.survey.take().unwrap_or_default(), self.layout.clone());
+            let mut survey = self.survey.take().unwrap_or_default();
+            let layout = self.layout.clone();
             self.surveying.start(async move {
                 let mut readings = survey.read(&layout, guests).await;
                 if visits {
@@ -151,11 +152,10 @@ impl Sampler {
 /// Records the pressure events of a running guest, and its sample if it has run since its previous reading. The ticks record the
 /// CPU of a managed guest.
 fn record(recorder: &mut Recorder, reading: &GuestReading, with_cpu: bool, now: Moment) {
-    let (Ok(config), Power::Running) = (reading.guest.valid_config(), &reading.power) else {
-        return;
-    };
+    let Ok(config) = reading.guest.valid_config() else { return };
+    let Power::Running = &reading.power else { return };
     let guest = identity(&reading.guest, config);
-    let cpu = reading.cpu_need.zip(reading.cores).filter(|_| with_cpu);
+    let cpu = if with_cpu { reading.cpu_need.zip(reading.cores) } else { None };
     let memory = reading.memory_need.as_ref().ok().zip(reading.memory);
     if let Some((_, has)) = memory {
         recorder.record_memory_pressure(&guest, has, &reading.memory_pressure(), now);

@@ -13,7 +13,8 @@ pub fn tagged_sizes(layout: &Layout, guests: &[VmId]) -> BTreeMap<VmId, GuestSiz
     if guests.is_empty() {
         return BTreeMap::new();
     }
-    let (list, files) = (VmList::read(layout).ok(), Mounted::new(layout.clone()).for_one_pass());
+    let list = VmList::read(layout).ok();
+    let files = Mounted::new(layout.clone()).for_one_pass();
     let size = |vm: &VmId| {
         let node = &list.as_ref()?.get(*vm)?.node;
         let text = pmxcfs::read_vm_config(layout, node, *vm).ok()??;

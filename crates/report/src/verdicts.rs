@@ -66,7 +66,7 @@ pub(crate) struct Verdicts {
 impl Verdicts {
     /// The report, once it has all guests.
     pub(crate) fn whole(&self) -> Option<Arc<NeedReport>> {
-        self.report.clone().filter(|_| self.is_complete)
+        if self.is_complete { self.report.clone() } else { None }
     }
 
     /// The guests that are assessed so far.
@@ -100,7 +100,8 @@ impl Verdicts {
         let now = Instant::now();
         if self.next_all.is_none_or(|next| next < now) {
             let next = self.next_all.map_or(now, |_| now + ALL_EVERY);
-            (self.next_all, self.is_all_due) = (Some(next), true);
+            self.next_all = Some(next);
+            self.is_all_due = true;
         }
         for guest in self.report.iter().flat_map(|report| &report.guests) {
             let need = match (self.readings.get(&guest.vmid), snapshot.vms.get(&guest.vmid)) {
@@ -118,7 +119,7 @@ impl Verdicts {
             });
             // The peak of a rise can lie between two surveys, and that of the CPU is known only after its minute.
             let is_grown = guest.cpu.is_grown() || guest.memory.is_grown();
-            let is_full = (self.readings.get(&guest.vmid)).is_some_and(GuestReading::is_cpu_full);
+            let is_full = self.readings.get(&guest.vmid).is_some_and(GuestReading::is_cpu_full);
             if has_new_peak
                 || (ends_minute && (is_full || is_grown || guest.verdict == SizeVerdict::Starved))
             {
@@ -139,7 +140,7 @@ impl Verdicts {
         account: Option<&MemoryAccount>,
     ) {
         let known = self.bases.len();
-        let here = BTreeSet::from_iter(guests.iter().map(|guest| guest.id));
+        let here: BTreeSet<_> = guests.iter().map(|guest| guest.id).collect();
         self.bases.retain(|id, _| here.contains(id));
         self.due.retain(|id| here.contains(id));
         let result = self.assessing.take_result();
@@ -196,9 +197,10 @@ impl Verdicts {
         is_all: bool,
         account: Option<MemoryAccount>,
     ) {
-        let (mut readings, mut unread) = (Vec::new(), Vec::new());
+        let mut readings = Vec::new();
+        let mut unread = Vec::new();
         let ids = guests.iter().map(|guest| guest.id);
-        let managed = BTreeSet::from_iter(ids.filter(|id| snapshot.vms.contains_key(id)));
+        let managed: BTreeSet<_> = ids.filter(|id| snapshot.vms.contains_key(id)).collect();
         for guest in guests {
             match (self.readings.get(&guest.id), snapshot.vms.get(&guest.id)) {
                 (Some(reading), _) => readings.push(reading.clone()),
@@ -242,7 +244,7 @@ impl Verdicts {
                 let needs = [&guest.cpu, &guest.memory].map(|it| (it.verdict, it.advised, it.size));
                 (guest.vmid, (guest.managed, guest.excluded, needs, guest.rightsized))
             };
-            BTreeMap::from_iter(report.guests.iter().map(of_guest))
+            report.guests.iter().map(of_guest).collect::<Vec<_>>()
         };
         if self.report.as_deref().map(essence) != Some(essence(&report)) {
             self.changed = Some(now);

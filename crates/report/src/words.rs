@@ -41,20 +41,26 @@ pub fn counts(report: &NeedReport) -> String {
         (count, _) => Some(format!("{count} {verdict}")),
     };
     let counts = SizeVerdict::VARIANTS.iter().filter_map(count);
-    Vec::from_iter(counts.chain((excluded > 0).then(|| format!("{excluded} excluded")))).join(", ")
+    counts
+        .chain((excluded > 0).then(|| format!("{excluded} excluded")))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// The result against the present sizes.
 pub fn summary(report: &NeedReport) -> Vec<String> {
     let totals = &report.totals;
     let starved = report.guests.iter().filter(|guest| guest.verdict == SizeVerdict::Starved);
-    let mut lines = Vec::from_iter(starved.take(NAMED).map(|guest| {
-        let lacking = Resource::ALL
-            .into_iter()
-            .filter(|r| guest.resource(*r).verdict == SizeVerdict::Starved);
-        let lacking = Vec::from_iter(lacking.map(|resource| resource.to_string()));
-        format!("{} is starved of {}.", title(guest), lacking.join(" and "))
-    }));
+    let mut lines: Vec<_> = starved
+        .take(NAMED)
+        .map(|guest| {
+            let lacking = Resource::ALL
+                .into_iter()
+                .filter(|r| guest.resource(*r).verdict == SizeVerdict::Starved);
+            let lacking: Vec<_> = lacking.map(|resource| resource.to_string()).collect();
+            format!("{} is starved of {}.", title(guest), lacking.join(" and "))
+        })
+        .collect();
     if totals.starved > NAMED {
         lines = vec![format!("{} guests are starved.", totals.starved)];
     }
@@ -68,7 +74,7 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     let tight = report.guests.iter().filter(|guest| {
         guest.verdict != SizeVerdict::Starved && !guest.excluded && is_tight(&guest.memory)
     });
-    lines.extend(match Vec::from_iter(tight).as_slice() {
+    lines.extend(match tight.collect::<Vec<_>>().as_slice() {
         [] => None,
         [guest] => Some(format!("{} has little memory left at its peak.", title(guest))),
         all => Some(format!("{} guests have little memory left at their peaks.", all.len())),
@@ -81,7 +87,7 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
         lines.extend(gain(totals.freed_mib, totals.freed_live_mib));
     }
     let early = report.guests.iter().map(|guest| &guest.memory);
-    let early = Vec::from_iter(early.filter(|need| need.no_advice == Some(NoAdvice::TooEarly)));
+    let early: Vec<_> = early.filter(|need| need.no_advice == Some(NoAdvice::TooEarly)).collect();
     if let Some(from) = early.iter().filter_map(|need| need.holds_from).max() {
         lines.push(format!(
             "For {} that is provisional until {}: it takes a week of data.",
@@ -216,16 +222,21 @@ pub fn floors(resource: Resource, need: &ResourceNeed) -> Vec<String> {
     let minimum =
         need.minimum.map(|size| format!("its {}.min is {}", resource.key(), resource.amount(size)));
     let earlier = need.earlier_peak.filter(|earlier| Some(earlier.size_without) < need.least);
-    let earlier = earlier.filter(|_| resource == Resource::Memory).map(|earlier| {
-        let size = resource.amount(earlier.size_without);
-        format!("if the peak of {} is obsolete, set {size} in Proxmox VE", day(earlier.at))
-    });
+    let earlier = if resource == Resource::Memory {
+        earlier.map(|earlier| {
+            let size = resource.amount(earlier.size_without);
+            format!("if the peak of {} is obsolete, set {size} in Proxmox VE", day(earlier.at))
+        })
+    } else {
+        None
+    };
     minimum.into_iter().chain(earlier).collect()
 }
 
 /// A pressure event, with the size at which it showed.
 pub fn pressure_event(resource: Resource, pressure_event: &PressureEvent) -> String {
-    let (size, lasts) = (resource.amount(pressure_event.size), pressure_event.lasts);
+    let size = resource.amount(pressure_event.size);
+    let lasts = pressure_event.lasts;
     let what = match pressure_event.kind {
         PressureKind::OomKill => "had an OOM kill",
         PressureKind::Pressure if lasts => "swaps or is under memory pressure",
@@ -285,7 +296,8 @@ pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
 }
 
 fn peak_and_days_of_data(resource: Resource, peak: f64, need: &ResourceNeed) -> String {
-    let (peak, time) = (resource.amount(peak), time(need.days));
+    let peak = resource.amount(peak);
+    let time = time(need.days);
     let cache = if resource == Resource::Memory { " without page cache" } else { "" };
     if let Some(earlier) = need.earlier_peak {
         return format!("peak {peak}{cache} on {}", day(earlier.at));

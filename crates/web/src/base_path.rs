@@ -23,8 +23,8 @@ impl FromStr for BasePath {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c);
-        let segments = Vec::from_iter(text.split('/').filter(|segment| !segment.is_empty()));
-        if (segments.iter()).any(|one| matches!(*one, "." | "..") || !one.chars().all(is_plain)) {
+        let segments: Vec<_> = text.split('/').filter(|segment| !segment.is_empty()).collect();
+        if segments.iter().any(|one| matches!(*one, "." | "..") || !one.chars().all(is_plain)) {
             return Err(BasePathError::Malformed);
         }
         if matches!(segments.first(), Some(&("api" | "metrics"))) {

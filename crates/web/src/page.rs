@@ -143,7 +143,8 @@ impl Page {
 ///
 /// Markup also loses its indentation, which htm ignores. Other lines keep theirs, because they can be YAML.
 fn without_comments(source: &str) -> String {
-    let (mut kept, mut in_block) = (String::new(), false);
+    let mut kept = String::new();
+    let mut in_block = false;
     for line in source.lines() {
         let text = line.trim();
         let ends_here = text.find("*/").is_some_and(|at| at + 2 == text.len());

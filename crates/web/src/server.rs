@@ -121,7 +121,8 @@ pub async fn serve(
         let Some(visit) = shared.visitors.enter(peer, is_proxy) else {
             continue;
         };
-        let (shared, certificate) = (Arc::clone(&shared), certificate.clone());
+        let shared = Arc::clone(&shared);
+        let certificate = certificate.clone();
         tokio::spawn(async move {
             if let Err(e) = serve_requests(stream, peer, &shared, &certificate).await {
                 tracing::debug!("the connection of {peer}: {e}");

@@ -127,7 +127,8 @@ fn check_writable(file: &Path) -> Result<(), std::io::Error> {
 fn read_sources(args: &Args, layout: &Layout, settings: &Settings) -> Result<Sources, Failure> {
     let methods = MethodOverrides { cpu: args.cpu_method, memory: args.memory_method };
     if !args.trace.is_empty() {
-        let (options, profile) = ((&args.reading).into(), args.profile.as_deref());
+        let options = (&args.reading).into();
+        let profile = args.profile.as_deref();
         return Ok(sources::from_files(&args.trace, &options, profile, methods, settings)?);
     }
     let (guests, left_out) = selected_guests(args, layout)?;
@@ -154,7 +155,7 @@ fn selected_guests(args: &Args, layout: &Layout) -> Result<(Vec<VmId>, Vec<Strin
     }
     let mut selected = args.selection.resolve(layout)?;
     let elsewhere = std::mem::take(&mut selected.elsewhere);
-    let guests = Vec::from_iter(selected.here.iter().chain(&elsewhere).map(|guest| guest.id));
+    let guests: Vec<_> = selected.here.iter().chain(&elsewhere).map(|guest| guest.id).collect();
     let mut notes = selected.not_here();
     match (guests.is_empty(), notes.is_empty()) {
         (true, true) => return Err("this node has no guests".to_owned().into()),

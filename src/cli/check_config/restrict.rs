@@ -7,7 +7,7 @@ use vm_autoscale_model::{Settings, Subject, Viewer, VmPattern};
 /// Restricts `report` to what `viewer` may see. A file with faults has no `settings`.
 pub(super) fn restrict(report: &mut ConfigReport, settings: Option<&Settings>, viewer: &Viewer) {
     if let Some(cluster) = &mut report.cluster {
-        cluster.text = cluster.text.filter(|_| viewer.secrets);
+        cluster.text = if viewer.secrets { cluster.text } else { None };
     }
     if viewer.sees(&Subject::Unknown) {
         return;
@@ -43,5 +43,5 @@ fn visible(patterns: &[VmPattern], viewer: &Viewer) -> String {
         VmPattern::Name(_) => false,
         VmPattern::Pool(_) | VmPattern::Tag(_) => true,
     });
-    format!("[{}]", Vec::from_iter(kept.map(Scalar::show)).join(", "))
+    format!("[{}]", kept.map(Scalar::show).collect::<Vec<_>>().join(", "))
 }

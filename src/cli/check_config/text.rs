@@ -117,12 +117,13 @@ pub(super) fn print_heading(
 
 /// The settings that a file or a tag has set. The formats for programs have the defaults too.
 pub(super) fn print_table(out: &mut dyn Write, effective: &[Effective]) -> io::Result<()> {
-    let effective = Vec::from_iter(effective.iter().filter(|e| e.from != Origin::BuiltIn));
+    let effective: Vec<_> = effective.iter().filter(|e| e.from != Origin::BuiltIn).collect();
     let width = |text: fn(&Effective) -> &str, most: usize| {
         let widths = effective.iter().map(|e| text(e).chars().count());
         widths.filter(|width| *width <= most).max().unwrap_or(0)
     };
-    let (keys, values) = (width(|e| &e.key, COLUMN), width(|e| &e.value, VALUES));
+    let keys = width(|e| &e.key, COLUMN);
+    let values = width(|e| &e.value, VALUES);
     for Effective { key, value, from } in &effective {
         let from = from.to_string().replace(&format!(".{key}, "), ", ");
         let (value, long) = if value.chars().count() > VALUES {
@@ -155,14 +156,17 @@ pub(super) fn print_windows(
         let widths = windows.iter().map(|w| text(w).chars().count());
         widths.max().unwrap_or(0).min(COLUMN)
     };
-    let (names, times) = (width(&|w| w.window.name.clone()), width(&|w| w.window.to_string()));
+    let names = width(&|w| w.window.name.clone());
+    let times = width(&|w| w.window.to_string());
     for scheduled in windows {
-        let (name, when) = (&scheduled.window.name, scheduled.window.to_string());
+        let name = &scheduled.window.name;
+        let when = scheduled.window.to_string();
         let (style, open) = match scheduled.open_until {
             Some(until) => (Style::new().bold(), format!("; open until {}", zone.clock(until))),
             None => (Style::new().dimmed(), String::new()),
         };
-        let (sets, from) = (config::overrides_text(&scheduled.window.sets), &scheduled.from);
+        let sets = config::overrides_text(&scheduled.window.sets);
+        let from = &scheduled.from;
         let line =
             format!("  {style}{name:names$}  {when:times$}  {sets}{open}{style:#}  {from}\n");
         out.write_all(for_terminal(&line).as_bytes())?;

@@ -29,7 +29,8 @@ pub(super) fn lines(
         _ => options.cpu_size().into_iter().chain(options.cpulimit).min(),
     });
     let line = |label: &str, state: &ResourceState, configured: Option<Amount>| {
-        let (has, configured) = (state.allocation.get()?, configured?);
+        let has = state.allocation.get()?;
+        let configured = configured?;
         let text = if overhead > Mib::ZERO && Some(has) == full.map(Amount::Memory) {
             format!(
                 "all of its configured {configured}, and {overhead} for the cost of its ceiling"

@@ -8,7 +8,7 @@ use vm_autoscale_model::{Command, Event, EventKind};
 /// The heading, the customers or the lines, and the notes.
 pub(super) fn bill(ledger: &Ledger, by: Option<CustomerKey>, by_day: bool) -> String {
     let Ledger { node, from, to, zone, .. } = ledger;
-    let days = (ledger.month.clone()).unwrap_or_else(|| format!("{from} to {to}"));
+    let days = ledger.month.clone().unwrap_or_else(|| format!("{from} to {to}"));
     let others: Vec<&str> = ledger.other_nodes.iter().map(|node| node.as_str()).collect();
     let nodes = if others.is_empty() {
         format!("node {node}")
@@ -100,7 +100,7 @@ fn table<const N: usize>(headings: [&str; N], rows: &[[String; N]], width: usize
 }
 
 fn cost_heading(ledger: &Ledger) -> String {
-    (ledger.currency.as_deref()).map_or("COST".to_owned(), |of| format!("COST ({of})"))
+    ledger.currency.as_deref().map_or("COST".to_owned(), |of| format!("COST ({of})"))
 }
 
 fn cost(total: &Total) -> String {

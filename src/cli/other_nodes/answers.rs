@@ -108,7 +108,8 @@ impl Answers {
                 (Shape::ByNode, 1) => print_wrapped(&format!("{bold}{node}{bold:#}: {text}")),
                 _ => print(&format!("{separator}{bold}== {node} =={bold:#}\n{text}")),
             };
-            (self.has_text, self.exit) = (true, worse(self.exit, printed));
+            self.has_text = true;
+            self.exit = worse(self.exit, printed);
         }
     }
 

@@ -23,7 +23,10 @@ pub(super) fn options(name: &str, args: &ArgMatches) -> Vec<String> {
     for arg in known.flat_map(clap::Command::get_arguments) {
         let id = arg.get_id().as_str();
         let is_passed = is_given(args, id) && !CHOOSE.contains(&id);
-        let Some(long) = arg.get_long().filter(|_| is_passed) else {
+        if !is_passed {
+            continue;
+        }
+        let Some(long) = arg.get_long() else {
             continue;
         };
         if arg.get_action().takes_values() {

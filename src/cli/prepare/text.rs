@@ -54,7 +54,7 @@ fn table(args: &Args, selected: &[SelectedGuest], result: &PreparedGuests) -> St
     let columns =
         [("GUEST", 12), ("NAME", 12), ("CORES", sizes), ("GiB", sizes), ("STATE", usize::MAX)];
     let mut table = Table::new(&columns).keep_last();
-    let results = BTreeMap::from_iter(result.guests.iter().map(|it| (it.vmid, it)));
+    let results: BTreeMap<_, _> = result.guests.iter().map(|it| (it.vmid, it)).collect();
     for guest in selected {
         let prepared = results.get(&guest.id).copied();
         let growth = prepared.map(|prepared| prepared.growth).unwrap_or_default();
@@ -133,7 +133,7 @@ fn summary(args: &Args, result: &PreparedGuests) -> String {
         text += "The option --undo takes the settings back.\n";
     }
     let waiting = result.guests.iter().filter(|guest| waits(guest));
-    let waiting = Vec::from_iter(waiting.map(|guest| guest.vmid));
+    let waiting: Vec<_> = waiting.map(|guest| guest.vmid).collect();
     if !waiting.is_empty() {
         text += &power_cycle_due(&waiting);
     }

@@ -30,8 +30,9 @@ fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), Str
 
 /// Says what the `waiting` VMs lack, which VMs to stop or migrate, and what happens to the waiting ones meanwhile.
 pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> String {
-    let state = read_state(layout).ok().filter(|_| !is_offline);
-    let (files, vms) = (layout.clone(), waiting.to_vec());
+    let state = if !is_offline { read_state(layout).ok() } else { None };
+    let files = layout.clone();
+    let vms = waiting.to_vec();
     let read = etc_pve::with_deadline(move || shortfall(&files, &vms));
     let (subject, size, them) = match waiting {
         [vm] => (format!("VM {vm} is"), "its configured size", "it"),
@@ -39,7 +40,7 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
     };
     let lack = match read.flatten() {
         Ok((lacks, to_move)) if !to_move.is_empty() => {
-            let names = Vec::from_iter(to_move.iter().map(ToString::to_string)).join(", ");
+            let names = to_move.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             format!(
                 "the node lacks {lacks} of memory for {size}. Stop or migrate {names}, or other guests of that size"
             )

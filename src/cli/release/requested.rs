@@ -50,7 +50,8 @@ pub(super) fn wait(layout: &Layout, mut guests: BTreeMap<VmId, NodeName>) -> Vec
 }
 
 fn overview(layout: &Layout) -> Result<(Overview, VmList), Box<dyn Error>> {
-    let (members, list) = (Members::read(layout)?, VmList::read(layout)?);
+    let members = Members::read(layout)?;
+    let list = VmList::read(layout)?;
     let files = Mounted::new(layout.clone()).for_one_pass();
     Ok((Overview::read(&files, &members, &list, clock::now())?, list))
 }

@@ -18,12 +18,13 @@ const COLUMNS: usize = 80;
 /// Adds the figures to a `report` that `node` has made about whole nodes. Only that of a cluster gets the answer itself.
 pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_cluster: bool) {
     report.set_overcommit(node, read_state(layout).ok().and_then(|state| state.host.capacity));
-    let (root, now) = (layout.clone(), report.at);
+    let root = layout.clone();
+    let now = report.at;
     let answer = etc_pve::with_deadline(move || crate::failover::answer(&root, now));
     let failover = match answer.and_then(|answer| answer) {
         Ok(failover) => failover,
         Err(why) => {
-            return (report.notes).push(format!("The capacity for a failover is unknown: {why}."));
+            return report.notes.push(format!("The capacity for a failover is unknown: {why}."));
         }
     };
     let own = vm_autoscale_host::NodeMemory::read(&layout.proc()).ok();
@@ -32,19 +33,16 @@ pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_
     let others =
         others.filter_map(|(node, it)| Some((node, it?.memory_total, it?.memory_available)));
     let listed = own.into_iter().chain(others).filter(|(node, ..)| report.nodes.contains(node));
-    let mut nodes = Vec::from_iter(listed.map(|(node, total, available)| NodeMemory {
-        node,
-        total,
-        available,
-    }));
+    let mut nodes: Vec<_> =
+        listed.map(|(node, total, available)| NodeMemory { node, total, available }).collect();
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
     report.more_guests = MoreGuests::at_sufficient_sizes(&[&*report], &nodes, failover.as_ref());
-    report.failover = failover.filter(|_| of_cluster);
+    report.failover = if of_cluster { failover } else { None };
 }
 
 /// The text after the table of guests; empty if the report has no such figures.
 pub(super) fn text(report: &NeedReport) -> String {
-    let more = (report.more_guests.as_ref()).map_or_else(String::new, |more| format!("{more}\n"));
+    let more = report.more_guests.as_ref().map_or_else(String::new, |more| format!("{more}\n"));
     let overcommit =
         report.overcommit.iter().filter(|it| it.memory.is_near()).map(|it| {
             match report.nodes.len() {
@@ -63,7 +61,9 @@ pub(super) fn text(report: &NeedReport) -> String {
 fn table(failover: &Failover) -> String {
     let names = failover.nodes.iter().map(|loss| loss.node.as_str().len());
     let width = names.max().unwrap_or_default().max("NODE".len());
-    let (node, ha, all) = ("NODE", "HA GUESTS", "ALL GUESTS");
+    let node = "NODE";
+    let ha = "HA GUESTS";
+    let all = "ALL GUESTS";
     let answers = failover.nodes.iter().map(|loss| loss.ha.words().len());
     let ha_width = answers.fold(ha.len(), usize::max);
     let mut text =
@@ -72,7 +72,7 @@ fn table(failover: &Failover) -> String {
         let ha = cell(&loss.ha, ha_width);
         let reason = [&loss.ha, &loss.all].into_iter().find_map(Takeover::reason);
         let offline = (!loss.online).then(|| "is offline".to_owned());
-        let remark = Vec::from_iter(offline.into_iter().chain(reason)).join("; ");
+        let remark = offline.into_iter().chain(reason).collect::<Vec<_>>().join("; ");
         let all = if remark.is_empty() {
             cell(&loss.all, 0)
         } else {

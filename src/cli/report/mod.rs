@@ -112,10 +112,11 @@ pub(super) fn assess(
     layout: &Layout,
     selected: &Selected,
 ) -> Result<NeedReport, Failure> {
-    let (node, is_all) = (node_name(layout)?, args.selection.is_whole_node());
+    let node = node_name(layout)?;
+    let is_all = args.selection.is_whole_node();
     let names_others = !is_all && !args.guest_agent && !selected.elsewhere.is_empty();
     let mut others = if args.cluster || names_others {
-        Vec::from_iter(Members::read(layout)?.nodes)
+        Members::read(layout)?.nodes.into_iter().collect()
     } else {
         Vec::new()
     };
@@ -126,7 +127,7 @@ pub(super) fn assess(
         selected.here.iter().map(|guest| LocalGuest::read(layout, &node, guest.id, guest.kind));
     let guests: Vec<LocalGuest> = guests.collect();
     let settings = read_active_settings(layout).ok().map(Arc::new);
-    let ids = Vec::from_iter(guests.iter().map(|guest| guest.id));
+    let ids: Vec<_> = guests.iter().map(|guest| guest.id).collect();
     let datacenter = vm_autoscale_report::read_datacenter(layout, &ids).unwrap_or_default();
     let managed = settings
         .as_ref()

@@ -55,7 +55,8 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
 
 /// The reasons for the verdict about `guest`, and the next commands.
 pub(super) fn one_guest(report: &NeedReport, guest: &GuestNeed) -> String {
-    let (title, colour) = (words::title(guest), style(guest.verdict));
+    let title = words::title(guest);
+    let colour = style(guest.verdict);
     let managed = if guest.managed { ", managed" } else { "" };
     let mut text = format!(
         "{BOLD}{title}{BOLD:#} on {}{managed}: {colour}{}{colour:#}\n",
@@ -149,15 +150,16 @@ fn table(report: &NeedReport, width: usize) -> String {
         rows.iter().map(|row| cell(row).chars().count()).max().unwrap_or(0)
     };
     let places = if report.nodes.len() > 1 { 2 } else { 1 };
-    let places = Vec::from_iter((0..places).map(|i| widest(&|row| &row.place[i])));
+    let places: Vec<_> = (0..places).map(|i| widest(&|row| &row.place[i])).collect();
     let verdict = widest(&|row| &row.verdict.0);
     let left = places.iter().sum::<usize>() + places.len() + 1 + verdict;
 
-    let (mut figures, mut titles) = (Vec::new(), String::new());
+    let mut figures = Vec::new();
+    let mut titles = String::new();
     for (group, (title, heads)) in GROUPS.into_iter().enumerate() {
         // Each width includes the space before its column. A pair of columns has a wider one.
-        let mut widths =
-            Vec::from_iter((0..heads.len()).map(|i| 1 + widest(&|row| &row.figures[group][i])));
+        let mut widths: Vec<_> =
+            (0..heads.len()).map(|i| 1 + widest(&|row| &row.figures[group][i])).collect();
         widths[0] += (1 + title.len()).saturating_sub(widths.iter().sum()) + heads.len() - 1;
         let total: usize = widths.iter().sum();
         let has_values = rows[1..].iter().any(|row| !row.figures[group][0].is_empty());
@@ -170,18 +172,27 @@ fn table(report: &NeedReport, width: usize) -> String {
     let name =
         widest(&|row| &row.name).min(width.saturating_sub(left + titles.len()).max(NAME_LEAST));
     let titles = " ".repeat(left + name) + &titles;
-    let mut all = Vec::from_iter(rows.iter().map(|row| {
-        let mut line: String =
-            row.place.iter().zip(&places).map(|(cell, width)| format!("{cell:<width$} ")).collect();
-        let (word, colour) = &row.verdict;
-        line +=
-            &format!("{:<name$} {colour}{word:<verdict$}{colour:#}", shortened(&row.name, name));
-        for (group, widths) in &figures {
-            let cells = row.figures[*group].iter().zip(widths);
-            line.extend(cells.map(|(cell, width)| format!("{cell:>width$}")));
-        }
-        line.trim_end().to_owned()
-    }));
+    let mut all: Vec<_> = rows
+        .iter()
+        .map(|row| {
+            let mut line: String = row
+                .place
+                .iter()
+                .zip(&places)
+                .map(|(cell, width)| format!("{cell:<width$} "))
+                .collect();
+            let (word, colour) = &row.verdict;
+            line += &format!(
+                "{:<name$} {colour}{word:<verdict$}{colour:#}",
+                shortened(&row.name, name)
+            );
+            for (group, widths) in &figures {
+                let cells = row.figures[*group].iter().zip(widths);
+                line.extend(cells.map(|(cell, width)| format!("{cell:>width$}")));
+            }
+            line.trim_end().to_owned()
+        })
+        .collect();
     all[0] = format!("{BOLD}{titles}\n{}{BOLD:#}", all[0]);
     lines(all)
 }
@@ -192,7 +203,8 @@ fn shortened(name: &str, width: usize) -> String {
     if letters.len() <= width {
         return name.to_owned();
     }
-    let (start, end) = (&letters[..width / 2], &letters[letters.len() - (width - 1) / 2..]);
+    let start = &letters[..width / 2];
+    let end = &letters[letters.len() - (width - 1) / 2..];
     start.iter().chain(&['…']).chain(end).collect()
 }
 

@@ -12,10 +12,10 @@ use vm_autoscale_report::words;
 /// `notes` are those of the report.
 pub(super) fn text(args: &Args, result: &RightsizedGuests, notes: &[String]) -> String {
     let has_change = |guest: &&RightsizedGuest| guest.set.changes().next().is_some();
-    let changed = Vec::from_iter(result.guests.iter().filter(has_change));
+    let changed: Vec<_> = result.guests.iter().filter(has_change).collect();
     let parts =
         [table(args, &changed), remarks(&result.guests, notes), summary(args, result, &changed)];
-    Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n")
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
 fn table(args: &Args, guests: &[&RightsizedGuest]) -> String {
@@ -35,7 +35,8 @@ fn table(args: &Args, guests: &[&RightsizedGuest]) -> String {
     ];
     let mut table = Table::new(&columns).keep_last();
     for guest in guests {
-        let (set, need) = (&guest.set, guest.need.as_ref());
+        let set = &guest.set;
+        let need = guest.need.as_ref();
         let freed = match guest.freed_mib {
             Mib::ZERO => "-".to_owned(),
             freed => words::number(Resource::Memory, freed.as_f64()),
@@ -48,7 +49,7 @@ fn table(args: &Args, guests: &[&RightsizedGuest]) -> String {
             size(Resource::Memory, set.memory, need).into(),
             freed.into(),
             when(set.cpu, set.memory).into(),
-            Vec::from_iter(reasons.into_iter().flatten()).join("; ").into(),
+            reasons.into_iter().flatten().collect::<Vec<_>>().join("; ").into(),
         ]);
     }
     table.render(terminal_width())
@@ -134,7 +135,7 @@ fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest])
         );
     }
     let waits = |guest: &&&RightsizedGuest| guest.set.changes().any(|(_, it)| it.pending);
-    let waiting = Vec::from_iter(changed.iter().filter(waits).map(|it| it.set.vmid));
+    let waiting: Vec<_> = changed.iter().filter(waits).map(|it| it.set.vmid).collect();
     if !changed.is_empty() && !args.undo {
         text += if args.yes {
             "The option --undo brings the earlier sizes back.\n"

@@ -15,7 +15,7 @@ pub(super) fn short(state: &State, vm: &VmState, now: Moment) -> (Tone, String) 
     }
     // A change in progress is shown instead of "starved".
     if !vm.starved.is_empty() && resources.iter().all(|it| it.target.is_none()) {
-        let of = Vec::from_iter(vm.starved.iter().map(Resource::to_string));
+        let of: Vec<_> = vm.starved.iter().map(Resource::to_string).collect();
         return (Tone::Stuck, format!("starved of {}", of.join(" and ")));
     }
     let [cpu, memory] =
@@ -92,7 +92,8 @@ fn has_problem(state: &State, vm: &VmState, resource: Resource) -> bool {
 /// The next step of one resource; `None` if it keeps its size and nobody has to act.
 fn step(resource: &ResourceState, has_problem: bool, now: Moment) -> Option<(Tone, String)> {
     if let Some(shrink) = words::next_shrink(resource) {
-        let (to, wait) = (shrink.to, shrink.not_before.since(now));
+        let to = shrink.to;
+        let wait = shrink.not_before.since(now);
         let when = match wait.as_secs() {
             0 => "soon".to_owned(),
             _ => format!("in {}", span(wait)),

@@ -13,11 +13,11 @@ const MOST_HINDRANCES: usize = 8;
 
 /// The steps for the guests of this node that are `shown`.
 pub(in crate::cli) fn steps(state: &State, shown: impl Fn(VmId) -> bool) -> Vec<String> {
-    let guests = Vec::from_iter(super::own_guests(state).filter(|vm| shown(vm.vmid)));
+    let guests: Vec<_> = super::own_guests(state).filter(|vm| shown(vm.vmid)).collect();
     let waiting = guests.iter().filter(|vm| waits(vm)).map(|vm| vm.vmid);
-    let waiting = BTreeSet::from_iter(waiting.chain(state.power_cycles.iter().copied()));
-    let waiting = Vec::from_iter(waiting.into_iter().filter(|vm| shown(*vm)));
-    let mut lines = Vec::from_iter(power_cycle_step(&waiting));
+    let waiting: BTreeSet<_> = waiting.chain(state.power_cycles.iter().copied()).collect();
+    let waiting: Vec<_> = waiting.into_iter().filter(|vm| shown(*vm)).collect();
+    let mut lines: Vec<_> = power_cycle_step(&waiting).into_iter().collect();
     for vm in &guests {
         lines.extend(vm.pending_below_need().map(|why| format!("{} {} {why}.", vm.kind, vm.vmid)));
     }
@@ -32,7 +32,7 @@ pub(in crate::cli) fn steps(state: &State, shown: impl Fn(VmId) -> bool) -> Vec<
 
 /// The lines about guests that the agent does not scale, although the admin may expect it.
 pub(super) fn unscaled(state: &State) -> Vec<String> {
-    let mut lines = Vec::from_iter(crate::diagnose::starved_unmanaged(state));
+    let mut lines: Vec<_> = crate::diagnose::starved_unmanaged(state).into_iter().collect();
     if !state.released.is_empty() {
         lines.push(stay_released(&state.released));
     }
@@ -56,7 +56,7 @@ fn hindrances(state: &State, guests: &[&VmState]) -> Vec<String> {
     let line = |(vms, text): &(Vec<VmId>, String)| {
         format!("{}: {text}", guests_named(state.kind(vms[0]), vms))
     };
-    let mut lines = Vec::from_iter(shared.iter().take(MOST_HINDRANCES).map(line));
+    let mut lines: Vec<_> = shared.iter().take(MOST_HINDRANCES).map(line).collect();
     if shared.len() > lines.len() {
         lines.push(format!("`vm-autoscale doctor` shows {} more.", shared.len() - lines.len()));
     }

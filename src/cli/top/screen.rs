@@ -81,7 +81,8 @@ fn draw_explanation(text: &str, above: u16, area: Rect, buffer: &mut Buffer) -> 
 }
 
 fn last_line(top: &Top) -> String {
-    let (filter, order) = (top.list.filter(), top.list.order.word());
+    let filter = top.list.filter();
+    let order = top.list.order.word();
     if top.list.is_typing() {
         return format!("only VMs with: {filter}▏   Enter keep   Esc show all");
     }
@@ -104,7 +105,10 @@ fn notices(top: &Top, now: Moment) -> Vec<String> {
 
 /// The explanation of the selected VM in lines of at most `width` characters; `None` while it is closed.
 fn explanation(top: &Top, now: Moment, width: u16) -> Option<String> {
-    let vm = top.vm().filter(|_| top.open && !top.help)?;
+    if !top.open || top.help {
+        return None;
+    }
+    let vm = top.vm()?;
     let text = explain::text(&top.state, vm, &top.changes.1, now);
     Some(wrapped(&text, usize::from(width)))
 }

@@ -50,7 +50,8 @@ pub(crate) async fn absence_reason(
     kind: GuestKind,
     vm: VmId,
 ) -> Result<Option<String>, String> {
-    let (is_here, node) = (context.executor.is_here(vm).await?, &context.node);
+    let is_here = context.executor.is_here(vm).await?;
+    let node = &context.node;
     Ok((!is_here).then(|| {
         format!("{kind} {vm} has no configuration on node {node}: run the release on the node that hosts the guest")
     }))

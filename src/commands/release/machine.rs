@@ -304,7 +304,8 @@ struct Transition<'a, C> {
 
 impl<C> Transition<'_, C> {
     fn request(&mut self, open: Option<Release<C>>, sender: Sender<C>, force: bool) -> Release<C> {
-        let (id, by) = (sender.id, sender.by.clone());
+        let id = sender.id;
+        let by = sender.by.clone();
         let Some(mut release) = open else {
             let since = self.at.wall_clock;
             let request = StoredRelease { id, by, since, force };
@@ -319,7 +320,8 @@ impl<C> Transition<'_, C> {
             growth: None,
         };
         self.answer_request(release.take_sender(), Ok(CommandResult::Waiting(replaced)));
-        (release.request.id, release.request.by) = (id, by);
+        release.request.id = id;
+        release.request.by = by;
         release.request.force |= force;
         // A repeated request is newer than any `manage`.
         release.request.since = self.at.wall_clock;
@@ -466,7 +468,8 @@ impl<C> Transition<'_, C> {
         wait: Option<MemoryWait>,
     ) -> Release<C> {
         release.wait = wait;
-        let (why, pause) = (sanitize(why, DETAIL_MAX), release.pause);
+        let why = sanitize(why, DETAIL_MAX);
+        let pause = release.pause;
         release.phase = Phase::Waiting { until: self.at.now + pause };
         release.pause = (pause * 2).min(LONGEST_PAUSE);
         if release.note_failure(why.clone(), self.at.now) || release.unanswered.is_some() {
@@ -539,7 +542,8 @@ impl<C> Transition<'_, C> {
     }
 
     fn answer_request(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {
-        let (vmid, force) = (self.at.vm, self.is_forced);
+        let vmid = self.at.vm;
+        let force = self.is_forced;
         self.answer(sender, Command::Release { vmid, force, undo_prepare: false }, result);
     }
 

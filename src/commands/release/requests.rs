@@ -68,7 +68,8 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 
 /// Stores the request on the disk or in its spare, so that the release continues after a restart of the agent.
 pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> Result<(), String> {
-    let (layout, file) = (layout.clone(), file(layout, vm));
+    let file = file(layout, vm);
+    let layout = layout.clone();
     let write = move || {
         let written = layout.write_or_spare(file.clone(), |path| host::save(path, &stored));
         written.map(drop).map_err(|e| format!("{} cannot be written: {e}", file.display()))
@@ -79,8 +80,8 @@ pub(crate) async fn store(layout: &Layout, vm: VmId, stored: StoredRelease) -> R
 
 /// Removes the request for `vm` from `place`, if it is there.
 pub(crate) async fn remove(layout: &Layout, vm: VmId, place: Place) -> Result<(), String> {
-    let ([file, spare], files) =
-        (layout.with_spare(file(layout, vm)), Mounted::new(layout.clone()));
+    let [file, spare] = layout.with_spare(file(layout, vm));
+    let files = Mounted::new(layout.clone());
     let from_disk = move || remove_file(&spare).and(remove_file(&file));
     let from_cluster = move || match cluster::end_release(&files, vm) {
         Err(e) => Err(format!("the release request cannot be removed: {e}")),
@@ -130,7 +131,8 @@ pub(crate) async fn send_to_owner(
 
 /// Whether `manage` has opted `vm` in since the `stored` request. That happens on another node, while this one is down.
 pub(super) async fn is_outdated(layout: &Layout, vm: VmId, stored: &StoredRelease) -> bool {
-    let (files, since) = (Mounted::new(layout.clone()), stored.since);
+    let files = Mounted::new(layout.clone());
+    let since = stored.since;
     let read = move || cluster::is_outdated(&files, vm, since);
     pools::SHARED_RELEASES.run(read).await.unwrap_or(false)
 }

@@ -160,11 +160,13 @@ fn check<T: Copy + Ord + Into<Amount>>(
     resource: Resource,
 ) -> Result<(), ApiProblem> {
     let key = resource.key();
-    let (min, max) = (asked.min, asked.max);
+    let min = asked.min;
+    let max = asked.max;
     // The request must be consistent in itself.
     match min.zip(max) {
         Some((min, max)) if min > max => {
-            let (min, max): (Amount, Amount) = (min.into(), max.into());
+            let min: Amount = min.into();
+            let max: Amount = max.into();
             let why = format!("{key}.min {min} is above {key}.max {max}");
             return refused(ProblemCode::BadRequest, why);
         }

@@ -166,7 +166,8 @@ impl Executor {
                 return (Outcome::Skipped(why), actuator.read(change.vm, change.method).await);
             }
         };
-        let (ran, guest) = (CommandResult::Returned, GuestReaction::UsesAll);
+        let ran = CommandResult::Returned;
+        let guest = GuestReaction::UsesAll;
         let boots = matches!(change.reason.cause(), Reason::NeededBeforeBoot { .. });
         let outcome = match judge(change, &ran, &read_back, &guest, false) {
             // QEMU keeps the request until the driver has loaded, and the guest agent has started.
@@ -270,7 +271,9 @@ impl Executor {
         let vm = change.vm;
         let shrinks = !change.grows();
         let obeys_pause = (live.is_lasting || shrinks) && !change.ignores_pause();
-        let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
+        let files = self.files.clone();
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         let check = move || {
             if obeys_pause && pause::effective_for_node(&layout).is_some() {
                 return Err(OutcomeCause::Paused);
@@ -319,7 +322,8 @@ impl Executor {
             kill_commands.await;
         }
         // An earlier command may have set less. An admin or a release may have set more, which the guest must keep.
-        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         let text = blocking(move || Ok(pmxcfs::read_vm_config(&layout, &node, vm)));
         let in_file = match timeout(FILES_AFTER, text).await {
             Ok(Ok(Ok(Some(text)))) => configured_size(&VmConfig::parse(&text)),
@@ -409,17 +413,18 @@ impl Executor {
                     // Without `shares: 0`, pvestatd would take `balloon` for a minimum.
                     let shares = (method.moves_balloon() && authorization.config.shares != Some(0))
                         .then(|| ("shares", "0".to_owned()));
-                    Vec::from_iter(
-                        shares
-                            .into_iter()
-                            .chain([(size_option(method).name(), size.0.to_string())]),
-                    )
+                    shares
+                        .into_iter()
+                        .chain([(size_option(method).name(), size.0.to_string())])
+                        .collect()
                 }
             };
             let ran = CommandResult::from_set(setter.set(vm, &option).await);
             // `qm` has set the target too. A higher one has ended the command, and a lower one must be set again.
             let newest = floor.target.lock().await;
-            if let (Some(size), FileUpdate::Size(..)) = (newest.lowered, update) {
+            if let Some(size) = newest.lowered
+                && let FileUpdate::Size(..) = update
+            {
                 // If this fails, the next decision reclaims the memory again.
                 let _ = self.qemu.lower(vm, size, Mib(u64::MAX)).await;
             }

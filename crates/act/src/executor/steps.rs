@@ -23,8 +23,10 @@ impl Executor {
         guest: &Arc<OwnedConfig>,
         step: &Step,
     ) -> Result<StepResult, String> {
-        let (kind, vm) = (guest.config.kind(), guest.vm);
-        let (planned, mut result) = (Arc::clone(guest), StepResult::default());
+        let kind = guest.config.kind();
+        let vm = guest.vm;
+        let planned = Arc::clone(guest);
+        let mut result = StepResult::default();
         match step {
             Step::FinishInterrupted => {
                 self.revert_interrupted(vm).await?;
@@ -38,7 +40,7 @@ impl Executor {
                 // A container that needs more than its configured memory keeps it, and there is a warning.
                 let memory = self.config(vm).await?.memory;
                 let was_kept = |size| kind == GuestKind::Lxc && size != memory;
-                let done = (commands.iter()).filter(|done| !done.memory().is_some_and(was_kept));
+                let done = commands.iter().filter(|done| !done.memory().is_some_and(was_kept));
                 result.commands = done.map(|done| done.command(kind, vm)).collect();
             }
             Step::RestoreVcpus(count) => match self.qemu.lock_vcpus(vm).await?.set(*count).await {
@@ -75,7 +77,8 @@ impl Executor {
             }
             // A guest can give a DIMM up after `qm` has stopped waiting. `qm` cannot plug that DIMM again.
             Step::CheckDimms => {
-                let (has, configured) = (self.plugged_memory(vm).await, guest.config.memory);
+                let has = self.plugged_memory(vm).await;
+                let configured = guest.config.memory;
                 let lost = has.filter(|has| *has < configured);
                 let warning = |has| ReleaseWarning::DimmsLost { has, configured };
                 result.warnings.extend(lost.map(warning));
@@ -126,8 +129,8 @@ impl Executor {
         before: &VmConfig,
         settings: &[Setting],
     ) -> Result<(), OutcomeCause> {
-        let options = (settings.iter()).map(|set| (set.option.as_str(), set.value.clone()));
-        self.set_configured_options(vm, before, &Vec::from_iter(options)).await
+        let options = settings.iter().map(|set| (set.option.as_str(), set.value.clone()));
+        self.set_configured_options(vm, before, &options.collect::<Vec<_>>()).await
     }
 
     /// An error says why `command` could not be tried.
@@ -136,7 +139,9 @@ impl Executor {
         guest: &OwnedConfig,
         command: &SetCommand,
     ) -> Result<StepResult, String> {
-        let (kind, vm, commands) = (GuestKind::Qemu, guest.vm, std::slice::from_ref(command));
+        let kind = GuestKind::Qemu;
+        let vm = guest.vm;
+        let commands = std::slice::from_ref(command);
         let why = match self.run_restore_steps(kind, vm, commands).await.as_deref() {
             Ok([]) => OutcomeCause::WaitsForPowerCycle,
             Ok([refused, ..]) => refused.to_string().into(),
@@ -185,7 +190,8 @@ impl Executor {
         edit: impl FnOnce(&OwnedConfig, &Mounted, bool) -> Result<T, Denied> + Send + 'static,
     ) -> Result<T, OutcomeCause> {
         let lock = lock_guest(&self.layout, GuestKind::Qemu, vm, LOCK_TIMEOUT).await?;
-        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let layout = self.layout.clone();
+        let node = self.node.clone();
         let find = move || QemuProcess::find(&layout, vm).map_err(OutcomeCause::from_error);
         let runs = read_process(vm, find).await?.is_some();
         self.with_shared_data(move |files| {

@@ -10,7 +10,8 @@ use vm_autoscale_pve::Qm;
 impl Executor {
     /// Makes and judges a `change` of the memory or the vCPUs of a VM, and writes neither shared data nor notes.
     pub async fn change_unrecorded(&self, qm: &Qm, change: &Change) -> Outcome {
-        let (vm, qemu) = (change.vm, &self.qemu);
+        let vm = change.vm;
+        let qemu = &self.qemu;
         let live = |set: Result<(), _>| {
             set.map_or_else(CommandResult::Failed, |()| CommandResult::Returned)
         };

@@ -44,7 +44,9 @@ impl Group {
         undo: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let limit = pools::CGROUP_LOWERS.limit();
-        let (vm, files, deadline) = (self.vm, self.files.clone(), Instant::now() + limit);
+        let vm = self.vm;
+        let files = self.files.clone();
+        let deadline = Instant::now() + limit;
         let work = move || {
             let written = write(&files);
             if Instant::now() < deadline {

@@ -135,7 +135,8 @@ impl Executor {
 
     /// Waits at most `wait` for the container's lock. Returns `None` if the next tick must try again.
     async fn keep_hard_limit(&self, vm: VmId, wait: Duration) -> Option<()> {
-        let (group, gaps) = (self.lxc.group(vm), &self.lxc.gaps);
+        let group = self.lxc.group(vm);
+        let gaps = &self.lxc.gaps;
         let has_soft_limit = group.read(ContainerCgroup::has_soft_limit).await;
         if has_soft_limit.or_else(|e| if e.is_missing() { Ok(false) } else { Err(e) }).ok()? {
             self.set_hard_limit(vm, wait).await?;

@@ -79,7 +79,8 @@ async fn visible_state(call: &Call) -> Result<Arc<State>, ApiProblem> {
 
 /// The metrics, in the format that the client prefers.
 async fn scrape(call: Call, _: NoFields) -> ApiResult {
-    let (shared, headers) = (&call.shared, &call.head.headers);
+    let shared = &call.shared;
+    let headers = &call.head.headers;
     let state = visible_state(&call).await?;
     let counts = Arc::clone(&shared.counts);
     // The lock is not held while the disk is read. After a panic, the earlier counts are valid.

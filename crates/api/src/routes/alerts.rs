@@ -91,7 +91,9 @@ async fn follow_alerts(call: Call) -> ApiResult {
 
     // Apply the alerts for this node, and group the others by node.
     let access = &call.shared.sources.access;
-    let (mut all, mut first, mut retry) = (Vec::new(), None, None);
+    let mut all = Vec::new();
+    let mut first = None;
+    let mut retry = None;
     let mut by_other_node: BTreeMap<NodeName, Vec<Alert>> = BTreeMap::new();
     let mut has_ignored = false;
     for sent in read(&call.body)? {
@@ -287,7 +289,9 @@ impl Alert {
         let mut fields = Map::new();
         let annotations = || self.annotations.iter().flatten();
         for (name, text) in annotations() {
-            if let (Some(field), Some(text)) = (name.strip_prefix(PREFIX), filled(text)) {
+            if let Some(field) = name.strip_prefix(PREFIX)
+                && let Some(text) = filled(text)
+            {
                 let value = field_value(field, text).map_err(|expected| {
                     let text = sanitize(text, SHOWN);
                     ApiProblem::field(field, format!("{name} is {text:?}: {expected}"))

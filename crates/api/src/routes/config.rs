@@ -47,7 +47,8 @@ async fn active(call: Call, ConfigQuery { vmid, profile }: ConfigQuery) -> ApiRe
     if !call.has(&Right::on_vm(vm, &["VM.Audit"])).await? {
         return Err(AccessError::Unseen(vm).into());
     }
-    let (vm, profile) = (format!("--vm={vm}"), profile.map(|name| format!("--profile={name}")));
+    let vm = format!("--vm={vm}");
+    let profile = profile.map(|name| format!("--profile={name}"));
     let mut command = vec!["check-config", &vm];
     command.extend(profile.as_deref());
     call.printed(&command).await.map_err(ApiProblem::failed_as_not_found)

@@ -92,7 +92,7 @@ async fn of_guest(call: Call, query: EventQuery) -> ApiResult {
     let query = call.head.uri.query().unwrap_or_default();
     let read = peers::data_of::<Vec<Verbatim<Dated>>>;
     let (parts, missing) = peers::ask_for_parts(&call, query, read).await;
-    let mut all = Vec::from_iter(parts.into_iter().flatten());
+    let mut all: Vec<_> = parts.into_iter().flatten().collect();
     let is_moved = !all.is_empty();
     for (event, with_text) in own.iter().zip(events::with_texts(&own)) {
         all.push(Verbatim::new(Dated { at: event.at }, &with_text));

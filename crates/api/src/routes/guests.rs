@@ -75,7 +75,7 @@ impl Filter {
             vm.name.to_string().to_lowercase().contains(text) || vm.vmid.to_string().contains(text)
         };
         self.tag.as_ref().is_none_or(|tag| vm.tags.contains(tag))
-            && (self.state.as_deref()).is_none_or(|state| reasons.contains(&state))
+            && self.state.as_deref().is_none_or(|state| reasons.contains(&state))
             && self.text.as_ref().is_none_or(has_text)
     }
 }
@@ -88,11 +88,12 @@ fn among(state: &State, visible: Option<BTreeSet<VmId>>) -> impl Iterator<Item =
 
 async fn list(call: Call, filter: Filter) -> ApiResult {
     let filter = filter.checked()?;
-    let (visible, state) = (call.visible().await?, call.shared.state()?);
+    let visible = call.visible().await?;
+    let state = call.shared.state()?;
     // Another agent requests only the guests of this node.
     let is_asked =
         |vm: &VmState| !peers::is_part(&call.head.headers) || vm.node == call.shared.sources.node;
-    let vms = Vec::from_iter(among(&state, visible).filter(|vm| is_asked(vm) && filter.fits(vm)));
+    let vms: Vec<_> = among(&state, visible).filter(|vm| is_asked(vm) && filter.fits(vm)).collect();
     let ids = vms.iter().map(|vm| vm.vmid).collect();
     call.shared.last_list.answer(&state, ids, |_| encode(&vms))
 }
@@ -120,14 +121,16 @@ struct ClusterGuests {
 
 async fn of_cluster(call: Call, filter: Filter) -> ApiResult {
     let filter = filter.checked()?;
-    let (visible, state) = (call.visible().await?, call.shared.state()?);
+    let visible = call.visible().await?;
+    let state = call.shared.state()?;
     let query = call.head.uri.query().map_or(String::new(), |query| format!("?{query}"));
     let path = format!("/api/v1/guests{query}");
     let (parts, missing) = peers::ask_all(&call, path, peers::QUERY_WITHIN, listed).await?;
-    let mut vms = Vec::from_iter(parts.into_iter().flatten());
-    let reported = BTreeSet::from_iter(vms.iter().map(|vm| vm.known.vmid));
+    let mut vms: Vec<_> = parts.into_iter().flatten().collect();
+    let reported: BTreeSet<_> = vms.iter().map(|vm| vm.known.vmid).collect();
     for vm in among(&state, visible).filter(|vm| filter.fits(vm) && !reported.contains(&vm.vmid)) {
-        let (vmid, node) = (vm.vmid, vm.node.clone());
+        let vmid = vm.vmid;
+        let node = vm.node.clone();
         vms.push(Verbatim::new(Placed { vmid, node }, vm));
     }
     vms.sort_by_key(|vm| vm.known.vmid);
@@ -162,8 +165,9 @@ async fn guest(call: Call, _: NoFields) -> ApiResult {
 }
 
 async fn recommendations(call: Call, _: NoFields) -> ApiResult {
-    let (visible, state) = (call.visible().await?, call.shared.state()?);
-    data(&Vec::from_iter(among(&state, visible).flat_map(VmState::recommendations)))
+    let visible = call.visible().await?;
+    let state = call.shared.state()?;
+    data(&among(&state, visible).flat_map(VmState::recommendations).collect::<Vec<_>>())
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -58,7 +58,8 @@ struct Signature {
 /// Applies the hook if the request is signed with its secret. A copy of an earlier request changes nothing
 /// and gets the present hints as its response. If the VM is on another node, the agent there gets the request.
 async fn follow_hook(call: Call) -> ApiResult {
-    let (headers, body) = (&call.head.headers, &call.body);
+    let headers = &call.head.headers;
+    let body = &call.body;
     let name = call.head.uri.path().rsplit('/').next().unwrap_or_default();
     let now = clock::now();
     let signature = Signature::read(headers, now)?;

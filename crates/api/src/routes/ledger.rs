@@ -90,8 +90,8 @@ impl Bill {
             None => call.report(arguments).await?,
         };
         if all_nodes {
-            let (path, within) =
-                (format!("/api/v1/ledger?{}", bill.days()), super::report::REPORT_WITHIN);
+            let path = format!("/api/v1/ledger?{}", bill.days());
+            let within = super::report::REPORT_WITHIN;
             let (parts, missing) =
                 peers::ask_all(call, path, within, peers::data_of::<Self>).await?;
             bill.add(parts, missing);

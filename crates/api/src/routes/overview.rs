@@ -157,7 +157,7 @@ async fn more_guests(call: &Call, nodes: &[NodeSummary]) -> Result<Option<MoreGu
         })
     };
     let memory: Option<Vec<_>> = nodes.iter().map(memory).collect();
-    let reports = Vec::from_iter(nodes.iter().map(|summary| &summary.report));
+    let reports: Vec<_> = nodes.iter().map(|summary| &summary.report).collect();
     let failover = call.shared.state()?.failover.clone();
     Ok(memory.and_then(|all| MoreGuests::at_sufficient_sizes(&reports, &all, failover.as_deref())))
 }
@@ -188,7 +188,7 @@ impl NodeSummary {
         let audits_node = call.audits_node().await?;
         let state = call.shared.state()?;
         // The number of a guest in an old report can belong to another tenant by now.
-        let last = state.report.as_deref().filter(|_| audits_node);
+        let last = if audits_node { state.report.as_deref() } else { None };
         let report = report(call, last, age).await?;
         let mut summary = Self {
             node: state.node.clone(),
@@ -241,15 +241,18 @@ impl NodeSummary {
 
     fn add_changes(&mut self, directory: &Path, now: Moment, visible: &BTreeSet<VmId>) {
         let search = Search { from: Some(now - WEEK), last: usize::MAX, ..Search::default() };
-        let (mut scale_ups, mut last) = (0, BTreeMap::new());
+        let mut scale_ups = 0;
+        let mut last = BTreeMap::new();
         // The events come newest first. None is kept, because a week can have thousands.
         let count = |event: &EventKind| {
             if let EventKind::Changed(done) = event
                 && done.outcome == Outcome::Applied
                 && visible.contains(&done.change.vm)
             {
-                let (vmid, at, from, to) =
-                    (done.change.vm, done.at, done.change.from, done.change.to);
+                let vmid = done.change.vm;
+                let at = done.at;
+                let from = done.change.from;
+                let to = done.change.to;
                 scale_ups += usize::from(to.value() > from.value());
                 last.entry(vmid).or_insert(AppliedChange { vmid, at, from, to });
             }

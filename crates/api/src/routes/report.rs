@@ -95,7 +95,8 @@ struct Made {
 
 impl LastReport {
     async fn get(&self, shared: &ServerContext) -> Result<Arc<NeedReport>, ApiProblem> {
-        let (asked, commands) = (Instant::now(), shared.ended_commands());
+        let asked = Instant::now();
+        let commands = shared.ended_commands();
         let assessed = || shared.state().ok().and_then(|state| state.assessed);
         let mut last = self.0.lock().await;
         let applies = |made: &&Made| match made.result {
@@ -109,7 +110,9 @@ impl LastReport {
         if let Some(made) = last.as_ref().filter(applies) {
             return made.result.clone();
         }
-        let (began, commands, assessed) = (Instant::now(), shared.ended_commands(), assessed());
+        let began = Instant::now();
+        let commands = shared.ended_commands();
+        let assessed = assessed();
         let result = shared.report(vec!["report".into()], String::new()).await;
         let made = last.insert(Made { began, ended: Instant::now(), commands, assessed, result });
         made.result.clone()

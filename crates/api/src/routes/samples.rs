@@ -75,7 +75,9 @@ async fn all_samples(call: Call, query: RangeQuery) -> ApiResult {
     let read = move |reader: Reader| reader.part(vm, from, to, step);
     let (mut series, mut is_known) = call.shared.samples(vm, read).await?;
     // With the same step, the parts have the same time spans.
-    let (from, to, step) = (from.rfc3339(), to.rfc3339(), series.step);
+    let from = from.rfc3339();
+    let to = to.rfc3339();
+    let step = series.step;
     let query = format!("from={from}&to={to}&step={step}");
     let (parts, missing) = peers::ask_for_parts(&call, &query, recorded).await;
     for part in parts.iter().flatten() {

@@ -112,7 +112,7 @@ async fn permitted(call: &Call, vm: Option<VmId>) -> Result<Vec<String>, ApiProb
 
 /// The actions on `vm`, or else on `node`, each with its permission. The views come before the commands.
 fn actions(node: &NodeName, vm: Option<VmId>) -> Vec<(String, Right)> {
-    let mut routes = Vec::from_iter(ROUTES.iter());
+    let mut routes: Vec<_> = ROUTES.iter().collect();
     routes.sort_by_key(|route| route.is_command());
     let mut actions = Vec::new();
     for Route { spec, .. } in routes {
@@ -120,7 +120,10 @@ fn actions(node: &NodeName, vm: Option<VmId>) -> Vec<(String, Right)> {
             actions.extend(spec.needs.right(node, vm, only).map(|right| (name, right)))
         };
         let is_of_guest = matches!(spec.needs, Needs::Guest(_) | Needs::Resize);
-        match spec.action.filter(|_| is_of_guest == vm.is_some()) {
+        if is_of_guest != vm.is_some() {
+            continue;
+        }
+        match spec.action {
             None => {}
             Some(name) if spec.needs == Needs::Resize => {
                 for only in Resource::ALL {

@@ -101,7 +101,8 @@ async fn run(call: &Call, last: Option<EventCursor>, mut out: Sender<Bytes>) -> 
                 // The state can also change without a new decision.
                 if decided != now {
                     decided = now;
-                    let (id, tick) = (id(at), serde_json::json!({ "at": now }));
+                    let id = id(at);
+                    let tick = serde_json::json!({ "at": now });
                     send(&mut out, format!("{id}event: tick\ndata: {tick}\n\n")).await?;
                 }
             }
@@ -125,7 +126,7 @@ async fn send_visible(
         let event = serde_json::from_str::<Value>(&line).unwrap_or_default();
         let is_visible = match &event["vm"] {
             Value::Null => sees_node,
-            of => (visible.as_ref()).is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get())),
+            of => visible.as_ref().is_none_or(|seen| seen.iter().any(|vm| of["id"] == vm.get())),
         };
 
         // An old event can be about an earlier guest with the same VMID.
@@ -136,7 +137,7 @@ async fn send_visible(
             _ => is_visible,
         };
         // An incomplete line is not an event.
-        if let Some(kind) = event["event"].as_str().filter(|_| is_visible) {
+        if is_visible && let Some(kind) = event["event"].as_str() {
             let line = match (&event["vm"], &visible) {
                 (Value::Null, Some(_)) => without_hidden_vms(line, &call.viewer().await.ok()?),
                 _ => Some(line),

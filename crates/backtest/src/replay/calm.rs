@@ -33,7 +33,10 @@ impl SteadyConditions {
     /// The conditions in the outlook of `verdict`, for the allocation `held` in a history that starts at `begin`. `None` if
     /// the size does not fit.
     pub(super) fn from_verdict(verdict: &Verdict, held: f64, begin: Moment) -> Option<Self> {
-        let outlook = (verdict.outlook.as_ref()).filter(|_| verdict.reason.fits())?;
+        if !verdict.reason.fits() {
+            return None;
+        }
+        let outlook = verdict.outlook.as_ref()?;
         let lowest = outlook.shrinks_below.map_or(f64::MIN, Amount::value);
         let highest = outlook.grows_at.map_or(held, Amount::value).min(held);
         let shrink = outlook.shrink.as_ref();
@@ -87,7 +90,8 @@ impl SteadyConditions {
             if last > last_tick && peak.is_none_or(|(_, peak)| value >= peak) {
                 peak = Some((last, value));
             }
-            (known_until, highest) = (end, highest.max(value));
+            known_until = end;
+            highest = highest.max(value);
         }
         peak.map(|(at, _)| at)
     }

@@ -28,7 +28,8 @@ impl Total {
     fn of(guests: &[&VmReport], resource: Resource, way: SizingMethod) -> Option<Self> {
         let mut total = None::<Self>;
         for comparison in guests.iter().filter_map(|vm| vm.summary.of(resource)) {
-            let (bill, total) = (comparison.bills.get(&way)?, total.get_or_insert_default());
+            let bill = comparison.bills.get(&way)?;
+            let total = total.get_or_insert_default();
             total.mean += bill.allocated / bill.hours.max(f64::EPSILON);
             total.bill.add_up(bill);
         }
@@ -71,7 +72,7 @@ pub(super) fn sorted(vms: &[VmReport]) -> Vec<&VmReport> {
         let starved = Some(worst_shortage(vm).1).filter(|fraction| *fraction >= STARVED);
         [starved.unwrap_or(0.0), memory, cpu].map(|value| (-1000.0 * value).round() as i64)
     };
-    let mut guests = Vec::from_iter(vms);
+    let mut guests: Vec<_> = vms.into_iter().collect();
     guests.sort_by_cached_key(|vm| rank(vm));
     guests
 }
@@ -126,8 +127,8 @@ pub(super) fn ways(guests: &[&VmReport]) -> Vec<(SizingMethod, Vec<String>)> {
 
 /// The results against today's sizes, the urgent first. `guests` are sorted.
 pub(super) fn conclusions(guests: &[&VmReport]) -> Vec<String> {
-    let starved = Vec::from_iter(guests.iter().filter(|vm| worst_shortage(vm).1 >= STARVED));
-    let mut sentences = Vec::from_iter(starved.iter().take(NAMED).map(|vm| starvation(vm)));
+    let starved: Vec<_> = guests.iter().filter(|vm| worst_shortage(vm).1 >= STARVED).collect();
+    let mut sentences: Vec<_> = starved.iter().take(NAMED).map(|vm| starvation(vm)).collect();
     if starved.len() > NAMED {
         sentences.push(format!("In all, {} guests are starved.", starved.len()));
     }
@@ -155,7 +156,8 @@ fn starvation(vm: &VmReport) -> String {
         Some(GuestKind::Lxc) if has_method => format!("The agent needs {max} to give it more"),
         Some(_) => "The agent would not give it more; it needs a larger configured size".to_owned(),
     };
-    let (name, today) = (sanitize(&vm.trace, 40), percent(today));
+    let name = sanitize(&vm.trace, 40);
+    let today = percent(today);
     format!("{name} is starved: it had too little {resource} for {today} of the time. {remedy}.")
 }
 
@@ -176,7 +178,7 @@ fn change(guests: &[&VmReport], resource: Resource) -> Option<String> {
         text += &format!(" with your settings; {} with `shrink: always`", compared(Shrinking));
     }
     // The unused part of a container's limit occupies nothing.
-    let vms = Vec::from_iter(guests.iter().copied().filter(|vm| vm.kind != Some(GuestKind::Lxc)));
+    let vms: Vec<_> = guests.iter().copied().filter(|vm| vm.kind != Some(GuestKind::Lxc)).collect();
     let spare = |of: &[&VmReport]| mean(of, resource, Today) - mean(of, resource, Shrinking);
     text += &match resource {
         _ if spare(guests) < 0.05 => ".".to_owned(),
@@ -199,7 +201,7 @@ fn gain_of_prepare(guests: &[&VmReport]) -> Option<String> {
         let count = guests.iter().filter(gains).count();
         (count > 0).then(|| format!("the {resource} of {}", counted(count, "VM")))
     };
-    let gains = Vec::from_iter(RESOURCES.into_iter().filter_map(gain)).join(" and ");
+    let gains = RESOURCES.into_iter().filter_map(gain).collect::<Vec<_>>().join(" and ");
     (!gains.is_empty()).then(|| {
         format!(
             "After `vm-autoscale prepare` and a power cycle, the agent could also change {gains}."

@@ -71,7 +71,8 @@ fn steps(values: &[Option<f64>], y: impl Fn(f64) -> f64) -> String {
     let mut before = None;
     let known = values.iter().enumerate();
     for (index, value) in known.filter_map(|(index, value)| Some((index, (*value)?))) {
-        let (x, y) = (x(index), y(value));
+        let x = x(index);
+        let y = y(value);
         match before {
             None => path += &format!("M{x:.1} {y:.1}"),
             Some(before) if before != value => path += &format!("H{x:.1}V{y:.1}"),

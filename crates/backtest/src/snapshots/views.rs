@@ -19,7 +19,8 @@ pub(super) fn guest_capabilities(
     grid: Grid,
     shrinks: bool,
 ) -> Capabilities {
-    let (least, most) = (resource.amount(grid.min), resource.amount(grid.top()));
+    let least = resource.amount(grid.min);
+    let most = resource.amount(grid.top());
     let moves = || Capability::Now { least, most, shrinks };
     let mut can = Capabilities::none("not simulated");
     if kind == GuestKind::Lxc {
@@ -31,8 +32,10 @@ pub(super) fn guest_capabilities(
     match resource {
         Resource::Cpu => (can.vcpus, can.cpulimit) = (moves(), moves()),
         Resource::Memory => {
-            (can.balloon, can.dimm) = (moves(), moves());
-            let (least, most) = (Mib::from_f64(grid.min).0, Mib::from_f64(grid.top()).0);
+            can.balloon = moves();
+            can.dimm = moves();
+            let least = Mib::from_f64(grid.min).0;
+            let most = Mib::from_f64(grid.top()).0;
             let count = most.saturating_sub(least) / DIMM_MIB;
             can.sizes = (0..=count).map(|n| Mib(least + n * DIMM_MIB)).collect();
         }

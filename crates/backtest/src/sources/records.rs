@@ -56,7 +56,8 @@ pub async fn from_records(
 ) -> Result<Sources, String> {
     check_unique(ids, |id| format!("VM {id}"))?;
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
-    let (mut vms, mut unreadable) = (Vec::new(), Vec::new());
+    let mut vms = Vec::new();
+    let mut unreadable = Vec::new();
     for id in ids {
         match find(*id, &list, methods, layout, settings) {
             Ok(vm) => vms.push(vm),
@@ -67,7 +68,9 @@ pub async fn from_records(
     let places = this_node(layout);
 
     // Join the agent's samples with the record of Proxmox VE. Either source alone is enough for a VM.
-    let (mut histories, mut notes, mut empty) = (Vec::new(), Vec::new(), Vec::new());
+    let mut histories = Vec::new();
+    let mut notes = Vec::new();
+    let mut empty = Vec::new();
     for (vm, record) in vms.iter().zip(records) {
         // If the samples cannot be read, the record of Proxmox VE is used. `history --samples` shows the error.
         let reader = Reader::open(&layout.data_dir().join(history::FILE)).ok();
@@ -134,7 +137,7 @@ fn grouped(mut notes: Vec<(String, &Recorded)>) -> Vec<String> {
     let line = |same: &[(String, &Recorded)]| {
         let guests = match same {
             [(_, vm)] => vm.name.clone(),
-            _ => Vec::from_iter(same.iter().map(|(_, vm)| vm.id.to_string())).join(", "),
+            _ => same.iter().map(|(_, vm)| vm.id.to_string()).collect::<Vec<_>>().join(", "),
         };
         format!("{guests}: {}", same[0].0)
     };
@@ -204,7 +207,9 @@ async fn fetch(
     let slots = Arc::new(Semaphore::new(PARALLEL));
     let mut reads = JoinSet::new();
     for (index, vm) in vms.iter().enumerate() {
-        let (guest, node, slots) = ((vm.kind, vm.id), vm.node.clone(), Arc::clone(&slots));
+        let guest = (vm.kind, vm.id);
+        let node = vm.node.clone();
+        let slots = Arc::clone(&slots);
         let pvesh = Pvesh::new(layout, CommandLimits::default());
         reads.spawn(async move {
             let _slot = slots.acquire().await;
@@ -309,13 +314,13 @@ fn notes_about(
     own: Option<&Series>,
     points: &[Point],
 ) -> Vec<String> {
-    let mut notes = Vec::from_iter(match (&trace.memory, own) {
+    let mut notes: Vec<_> = match (&trace.memory, own) {
         (None, _) => Some(
             "memory is left out: the records do not show the need of the guest, which only a balloon driver reports.".to_owned(),
         ),
         (Some(_), Some(own)) => since(own, vm.kind),
         (Some(_), None) => Some(memory_of(vm.kind).to_owned()),
-    });
+    }.into_iter().collect();
     let unknown = trace.cpu.unknown() as f64 / 3_600_000.0;
     if unknown >= 0.05 {
         notes.push(format!("the record has no data for {unknown:.1} h, which are left out."));

@@ -218,7 +218,8 @@ impl Usage {
         notes: &mut Vec<String>,
     ) -> Result<(), TraceError> {
         let Self { resource, ceiling, .. } = *self;
-        let (option, most) = (word(resource), amount(resource, peak));
+        let option = word(resource);
+        let most = amount(resource, peak);
         if resource == Resource::Memory && peak < MEMORY.start().as_f64() && !is_unit_asked {
             notes.push(format!("{column} is at most {most}; if it has another unit, such as GiB, give --{option}-unit."));
         }
@@ -228,7 +229,9 @@ impl Usage {
         let mut excess =
             format!("{column} reaches {most}, above the ceiling of {}", amount(resource, ceiling));
         let fits = |unit: &Unit| unit.convert(written.value, ceiling) <= ceiling * TOLERATED;
-        if let Some(unit) = Unit::all(resource).find(fits).filter(|_| written.unit.is_none()) {
+        if written.unit.is_none()
+            && let Some(unit) = Unit::all(resource).find(fits)
+        {
             excess += &format!("; if it is in {0}, give --{option}-unit {0}", unit.name());
         }
         let known = self.points.iter().filter(|point| point.is_known());

@@ -50,9 +50,8 @@ pub(super) struct Series {
 impl Series {
     /// The time of `when` that continues the points, which can rise or fall.
     fn continued_by(&self, when: When) -> i64 {
-        let (Some(first), Some(last)) = (self.points.first(), self.points.last()) else {
-            return when.earlier;
-        };
+        let Some(first) = self.points.first() else { return when.earlier };
+        let Some(last) = self.points.last() else { return when.earlier };
         let is_falling = last.at < first.at || last.at > when.later;
         let is_later = if is_falling { when.later < last.at } else { when.earlier <= last.at };
         if is_later { when.later } else { when.earlier }
@@ -218,16 +217,16 @@ impl<'a> Collector<'a> {
         value: f64,
         unit: Option<Unit>,
     ) -> Result<(), TraceError> {
-        let (Some(when), Some(series)) = (when, &mut self.series[role.index()]) else {
-            return Ok(());
-        };
+        let Some(when) = when else { return Ok(()) };
+        let Some(series) = &mut self.series[role.index()] else { return Ok(()) };
         let at = series.continued_by(when);
         let (first, last) = self.range.get_or_insert((at, at));
-        (*first, *last) = (at.min(*first), at.max(*last));
+        *first = at.min(*first);
+        *last = at.max(*last);
         if *last - *first > LONGEST_DAYS * DAY_MS {
             return Err(TraceError::TooLong(place));
         }
-        self.capacity = (self.capacity.checked_sub(1)).ok_or(TraceError::TooManyValues(place))?;
+        self.capacity = self.capacity.checked_sub(1).ok_or(TraceError::TooManyValues(place))?;
         // A vector that doubles by itself could take twice the memory of its values.
         let count = series.points.len();
         if count == series.points.capacity() {

@@ -54,8 +54,10 @@ fn replaced(text: String, from: &str, to: u8) -> String {
     let Some(first) = text.find(from) else {
         return text;
     };
-    let (mut bytes, from) = (text.into_bytes(), from.as_bytes());
-    let (mut read, mut written) = (first, first);
+    let mut bytes = text.into_bytes();
+    let from = from.as_bytes();
+    let mut read = first;
+    let mut written = first;
     while let Some(&byte) = bytes.get(read) {
         let (byte, length) = if byte == from[0] && bytes[read..].starts_with(from) {
             (to, from.len())
@@ -63,7 +65,8 @@ fn replaced(text: String, from: &str, to: u8) -> String {
             (byte, 1)
         };
         bytes[written] = byte;
-        (read, written) = (read + length, written + 1);
+        read = read + length;
+        written = written + 1;
     }
     bytes.truncate(written);
     // Cannot fail: whole characters were replaced.

@@ -25,7 +25,8 @@ impl Preamble {
             if !line.trim_start_matches([' ', '"']).starts_with('#') {
                 continue;
             }
-            let (place, line) = (Place::Line(number), line.to_lowercase());
+            let place = Place::Line(number);
+            let line = line.to_lowercase();
             let read = |key, range, hint| value(place, &line, key, range, hint);
             let longest = (LONGEST_DAYS * DAY_MS / 1000) as f64;
             let step = read("step_s", 0.001..=longest, "")?;
@@ -52,7 +53,7 @@ fn value(
     let mut after_key = line.match_indices(key).filter_map(|(at, _)| {
         let is_word = !line[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
         let rest = line[at + key.len()..].trim_start().strip_prefix('=');
-        rest.filter(|_| is_word).map(str::trim_start)
+        if is_word { rest.map(str::trim_start) } else { None }
     });
     let Some(rest) = after_key.next() else {
         return Ok(None);

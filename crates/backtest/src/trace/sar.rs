@@ -39,7 +39,7 @@ pub(super) fn is_header(header: &Header) -> bool {
 /// The column with the number of a CPU, which is not a usage.
 pub(super) fn cpu_number_column(header: &Header) -> Option<usize> {
     let is_report = is_header(header) || header.find(&IDLE).is_some();
-    header.find(&["CPU"]).filter(|_| is_report)
+    if is_report { header.find(&["CPU"]) } else { None }
 }
 
 /// Whether `row` is a restart or a comment in the output of `sadf -d`. A restart has the number of CPUs.
@@ -156,22 +156,24 @@ pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceErr
             [clock, values @ ..] => (time_of_day(clock, None), values),
         };
         // The averages have no time.
-        let (Some(time), Some(first_day)) = (time, first_day) else {
-            continue;
-        };
+        let Some(time) = time else { continue };
+        let Some(first_day) = first_day else { continue };
         if matches!(values, ["LINUX", "RESTART", ..] | ["COM", ..]) {
             note_cpus(line, collector);
             continue;
         }
-        let (is_cpu, is_memory) = (values.contains(&IDLE[0]), values.contains(&"kbmemused"));
+        let is_cpu = values.contains(&IDLE[0]);
+        let is_memory = values.contains(&"kbmemused");
         let is_header = std::mem::take(&mut begins_report) || is_cpu || is_memory;
         if is_header {
             let time_column = collector.options.time_column.as_deref().unwrap_or("time");
             let header =
                 Header::new([time_column].iter().chain(values).copied(), collector.options);
-            report = header
-                .filter(|_| is_cpu || is_memory)
-                .map(|header| (is_cpu, Section::new(header, collector)));
+            report = if is_cpu || is_memory {
+                header.map(|header| (is_cpu, Section::new(header, collector)))
+            } else {
+                None
+            };
         }
         let Some((is_cpu, section)) = &report else {
             continue;

@@ -47,8 +47,9 @@ struct Start {
 impl Start {
     fn find(text: &str, options: &Options) -> Option<Self> {
         let is_numbered =
-            (options.time_column.as_ref()).is_some_and(|name| name.parse::<usize>().is_ok());
-        let (mut best, mut row) = (None, StringRecord::new());
+            options.time_column.as_ref().is_some_and(|name| name.parse::<usize>().is_ok());
+        let mut best = None;
+        let mut row = StringRecord::new();
         for (offset, line) in encoding::head(text) {
             for separator in SEPARATORS {
                 if !line.as_bytes().contains(&separator)
@@ -87,7 +88,7 @@ impl Start {
 fn header(row: &StringRecord, options: &Options) -> Option<Header> {
     let names = (0..row.len()).map(|column| cell(row, column).trim_start_matches(['#', ' ']));
     let is_table = names.clone().filter(|name| !name.is_empty()).count() > 1;
-    Header::new(names, options).filter(|_| is_table)
+    if is_table { Header::new(names, options) } else { None }
 }
 
 /// The header `1`, `2`, … for a table whose first row is `row`.
@@ -114,8 +115,7 @@ impl Table {
         row: &StringRecord,
         collector: &mut Collector,
     ) -> Result<(), TraceError> {
-        let current =
-            (self.header.as_ref()).or(self.section.as_ref().map(|section| &section.header));
+        let current = self.header.as_ref().or(self.section.as_ref().map(|section| &section.header));
         let time_column = current.map(|header| header.time);
         let first = cell(row, 0);
         let is_cell_error = first.ends_with(['!', '?']) && !first.contains(' ') || first == "#N/A";
@@ -151,8 +151,8 @@ impl Table {
             || !row.as_slice().contains(char::is_alphanumeric) && self.header.is_none()
         {
             // An empty row, or a rule between rows.
-        } else if let Some(header) =
-            self.header.as_mut().filter(|_| !row.as_slice().contains(is_digit))
+        } else if !row.as_slice().contains(is_digit)
+            && let Some(header) = self.header.as_mut()
         {
             add_units(header, row);
         } else if self.header.is_some() && row.len() > 1 {

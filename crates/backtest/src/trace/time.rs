@@ -94,8 +94,11 @@ impl<'a> Times<'a> {
         if let Some(unit) = self.unit {
             return Ok(unit);
         }
-        let guessed =
-            TimeUnit::of_epoch(value).filter(|_| named.is_none_or(|unit| unit == TimeUnit::S));
+        let guessed = if named.is_none_or(|unit| unit == TimeUnit::S) {
+            TimeUnit::of_epoch(value)
+        } else {
+            None
+        };
         let unit = guessed
             .or(named)
             .ok_or_else(|| TraceError::TimeUnit { place, got: text.to_owned() })?;
@@ -185,7 +188,7 @@ impl<'a> Times<'a> {
         let unit = self
             .guessed_unit
             .map(|unit| format!("the times are read as {} since 1970.", unit.plural()));
-        let zone = self.zone.as_ref().filter(|_| self.options.time_zone.is_none());
+        let zone = if self.options.time_zone.is_none() { self.zone.as_ref() } else { None };
         let zone = zone.map(|zone| {
             let name = zone.iana_name().unwrap_or("local time");
             format!("the times have no zone and are read as {name}; --time-zone gives another.")
@@ -218,7 +221,9 @@ impl Written {
             .filter(|date| date.ends_with(|c: char| c.is_ascii_digit()))
             .unwrap_or(before);
 
-        let (mut numbers, mut month, mut half) = (Vec::with_capacity(3), None, None);
+        let mut numbers = Vec::with_capacity(3);
+        let mut month = None;
+        let mut half = None;
         let words =
             [before, after].into_iter().flat_map(|part| part.split(|c: char| !c.is_alphanumeric()));
         for word in words.filter(|word| !word.is_empty()) {

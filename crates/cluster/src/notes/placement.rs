@@ -49,10 +49,13 @@ fn without(text: &str, places: impl Fn(&str) -> Vec<Range<usize>>) -> String {
     let mut numbered = active.iter().enumerate();
     while let Some((index, line)) = numbered.next() {
         // The admin can have written beside the agent's line.
-        let (mut rest, mut from) = (String::new(), 0);
-        for place in places(line).into_iter().filter(|_| is_notes(line)) {
-            rest += &line[from..place.start];
-            from = place.end;
+        let mut rest = String::new();
+        let mut from = 0;
+        if is_notes(line) {
+            for place in places(line) {
+                rest += &line[from..place.start];
+                from = place.end;
+            }
         }
         rest += &line[from..];
         if from == 0 || !matches!(rest.trim_end(), "#" | "##" | "description:") {
@@ -97,7 +100,7 @@ fn add_line(text: &str, line: &str) -> Option<String> {
     // Proxmox VE shows notes as Markdown, in which `#` and a space begin a heading. That of a hidden line stays empty.
     let space = if line.starts_with('<') { " " } else { "" };
     let comment = format!("##{space}{line}");
-    let last = at_end(&comment).filter(|_| !ends_with_block(&mapping));
+    let last = if !ends_with_block(&mapping) { at_end(&comment) } else { None };
     let mut places = [last, inserted(0, &[&comment])].into_iter().flatten();
     let keeps_value = |notes: &str| yaml_mapping(notes).is_some_and(|new| new == mapping);
     Some(places.find(|(_, notes)| keeps_value(notes))?.0)

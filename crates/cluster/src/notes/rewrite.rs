@@ -142,7 +142,8 @@ pub(crate) fn text_for(
     };
     let text = match unknown_line(text) {
         Some(_) => text.to_owned(),
-        None => placement::with_line(text, line.as_deref().filter(|_| is_wanted)),
+        None if is_wanted => placement::with_line(text, line.as_deref()),
+        None => placement::with_line(text, None),
     };
 
     // `pct` refuses the value 0 for a running container, so a release deletes the option. The effect is the same.

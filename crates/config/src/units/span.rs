@@ -23,7 +23,8 @@ fn read<T: Scalar + Copy + PartialOrd>(
         let most = T::read(text)?;
         return Err(Some(format!("write {}..{}", bounds.start().show(), most.show())));
     };
-    let (least, most) = (T::read(least.trim())?, T::read(most.trim())?);
+    let least = T::read(least.trim())?;
+    let most = T::read(most.trim())?;
     if least > most {
         return Err(Some(format!("write {}..{}", most.show(), least.show())));
     }
@@ -44,7 +45,8 @@ fn show<T: Scalar>(span: &Option<Span<T>>) -> String {
 /// A range of cores; `None` permits no value.
 impl Scalar for Option<Span<Cores>> {
     fn expected() -> String {
-        let (least, most) = (CORES.start().show(), CORES.end().show());
+        let least = CORES.start().show();
+        let most = CORES.end().show();
         format!("a range of cores such as 4..16, within {least} to {most}, or {NONE}")
     }
 
@@ -64,7 +66,8 @@ impl Scalar for Option<Span<Cores>> {
 /// A range of memory sizes; `None` permits no value.
 impl Scalar for Option<Span<Mib>> {
     fn expected() -> String {
-        let (least, most) = (MEMORY.start().show(), MEMORY.end().show());
+        let least = MEMORY.start().show();
+        let most = MEMORY.end().show();
         format!("a range of sizes such as 4GiB..16GiB, within {least} to {most}, or {NONE}")
     }
 

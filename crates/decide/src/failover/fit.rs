@@ -62,10 +62,10 @@ impl<'a> Footprint<'a> {
 
     fn new(guest: &'a GuestFacts, size: Mib, boot: Boot, has_agent: bool) -> Self {
         // A container occupies only what it uses, and the node can drop its page cache.
-        let at_peak = sufficient(guest).filter(|_| guest.kind == GuestKind::Lxc);
+        let at_peak = if guest.kind == GuestKind::Lxc { sufficient(guest) } else { None };
         let size = at_peak.map_or(size, |peak| peak.min(size)) + overhead(guest);
         let in_full = Self { guest, size, least: size, boot, has_agent };
-        let with_ballooning = in_full.with_ballooning().filter(|_| guest.managed);
+        let with_ballooning = if guest.managed { in_full.with_ballooning() } else { None };
         with_ballooning.unwrap_or(in_full)
     }
 
@@ -73,8 +73,8 @@ impl<'a> Footprint<'a> {
     fn with_ballooning(self) -> Option<Self> {
         // Windows takes all its memory back at each reboot.
         let stays_reclaimed = self.has_agent && !matches!(self.guest.boot, Boot::Sudden(_));
-        let least = self.guest.least.filter(|_| stays_reclaimed)? + overhead(self.guest);
-        Some(Self { least: least.min(self.size), ..self })
+        let least = self.guest.least? + overhead(self.guest);
+        stays_reclaimed.then(|| Self { least: least.min(self.size), ..self })
     }
 
     /// The footprint after one `rightsize`; `None` if that would not reduce it.
@@ -101,7 +101,9 @@ impl<'a> Footprint<'a> {
 
     /// The memory that the guest occupies `seconds` after its start. Its page cache grows until its balloon has inflated.
     fn taken(self, seconds: f64) -> f64 {
-        let (size, least, up) = (self.size.as_f64(), self.least.as_f64(), seconds - BOOTS);
+        let size = self.size.as_f64();
+        let least = self.least.as_f64();
+        let up = seconds - BOOTS;
         match self.boot {
             Boot::Sudden(all) if seconds >= 0.0 => all.as_f64(),
             Boot::Sudden(_) | Boot::MakesRoom => 0.0,
@@ -244,7 +246,7 @@ pub(super) fn advise(
         fit(capacity, residents, arrivals).lacks
     };
     let remains = lacks_after(steps.len());
-    let counts = Vec::from_iter(0..steps.len());
+    let counts: Vec<_> = (0..steps.len()).collect();
     let count = counts.partition_point(|count| lacks_after(*count) > remains);
     for (measure, _, _, footprint) in &steps[..count] {
         match measure {

@@ -69,14 +69,16 @@ impl<'c, 'a> Manager<'c, 'a> {
             let guests = cluster.guests[node].iter().chain(failed.map(|(it, _)| it));
             let guests = guests.filter(|guest| counted == Counted::AllGuests || guest.ha.is_some());
             let mut candidate = guests.fold(empty, |sum, guest| sum.with(guest.scheduled));
-            if let Some(size) = size.filter(|_| facts.scheduler == Scheduler::Dynamic) {
+            if facts.scheduler == Scheduler::Dynamic
+                && let Some(size) = size
+            {
                 candidate.used = [size.used.cores, size.used.memory.as_f64()];
             }
             candidate
         };
         // Without the size of each node, the manager falls back to `basic`.
         let knows_sizes = cluster.survivors(lost).all(|node| facts.nodes[node].size.is_some());
-        let candidates = Vec::from_iter(cluster.survivors(lost).map(candidate));
+        let candidates: Vec<_> = cluster.survivors(lost).map(candidate).collect();
         Self {
             cluster,
             scheduler: if knows_sizes { facts.scheduler } else { Scheduler::Basic },
@@ -94,7 +96,8 @@ impl<'c, 'a> Manager<'c, 'a> {
         rules: &HaRules,
         tried: &[usize],
     ) -> Option<usize> {
-        let (mut usage, is_dynamic) = (guest.scheduled, self.scheduler == Scheduler::Dynamic);
+        let mut usage = guest.scheduled;
+        let is_dynamic = self.scheduler == Scheduler::Dynamic;
         // `dynamic` reads the status of a container, which has the CPUs of its old node if it has no limit.
         if is_dynamic && usage.cores == 0.0 {
             usage.cores = self.cluster.facts.nodes[from].size.map_or(0.0, |size| size.cpus.into());
@@ -138,7 +141,7 @@ impl<'c, 'a> Manager<'c, 'a> {
     fn allowed(&self, rules: &HaRules) -> Vec<usize> {
         let node = |place: &usize| self.candidates[*place].node;
         let priority = |place: &usize| rules.nodes.get(&self.cluster.facts.nodes[node(place)].name);
-        let mut allowed = Vec::from_iter(0..self.candidates.len());
+        let mut allowed: Vec<_> = (0..self.candidates.len()).collect();
         let highest = allowed.iter().map(priority).max().flatten();
         allowed
             .retain(|place| priority(place) == highest && (highest.is_some() || !rules.is_strict));
@@ -149,7 +152,7 @@ impl<'c, 'a> Manager<'c, 'a> {
     /// The score of each candidate for a guest of this size; higher is better.
     fn scores(&self, guest: Usage) -> Vec<f64> {
         if self.scheduler == Scheduler::Basic {
-            return Vec::from_iter(self.candidates.iter().map(|node| -(node.guests as f64)));
+            return self.candidates.iter().map(|node| -(node.guests as f64)).collect();
         }
         let count = self.candidates.len() as f64;
         let loads = || self.candidates.iter().map(Candidate::loads);
@@ -157,7 +160,8 @@ impl<'c, 'a> Manager<'c, 'a> {
             [0, 1].map(|resource| loads().map(|load| load[resource].powi(2)).sum::<f64>());
         let highest = [0, 1].map(|resource| loads().map(|load| load[resource]).fold(0.0, f64::max));
         let criteria = |candidate: &Candidate| {
-            let (before, after) = (candidate.loads(), candidate.with(guest).loads());
+            let before = candidate.loads();
+            let after = candidate.with(guest).loads();
             let [cpu, memory] = [0, 1].map(|resource| {
                 let squares =
                     squares[resource] - before[resource].powi(2) + after[resource].powi(2);
@@ -165,7 +169,7 @@ impl<'c, 'a> Manager<'c, 'a> {
             });
             [cpu[0], cpu[1], memory[0], memory[1]].map(|load| 1.0 + load)
         };
-        topsis(&Vec::from_iter(self.candidates.iter().map(criteria)))
+        topsis(&self.candidates.iter().map(criteria).collect::<Vec<_>>())
     }
 }
 
@@ -175,9 +179,9 @@ pub(super) fn rebalancing(cluster: &Cluster<'_>, lost: usize) -> Option<(Vec<VmI
     let threshold = cluster.facts.rebalances_above?;
     let manager = Manager::new(cluster, lost, Counted::AllGuests);
     let nodes = &manager.candidates;
-    let loads = Vec::from_iter(nodes.iter().map(|node| node.loads().iter().sum::<f64>()));
-    let (sum, squares): (f64, f64) =
-        (loads.iter().sum(), loads.iter().map(|load| load * load).sum());
+    let loads: Vec<_> = nodes.iter().map(|node| node.loads().iter().sum::<f64>()).collect();
+    let sum: f64 = loads.iter().sum();
+    let squares: f64 = loads.iter().map(|load| load * load).sum();
     // The coefficient of variation, relative to its maximum (proxmox-resource-scheduling: calculate_node_imbalance).
     let count = nodes.len() as f64;
     let imbalance = |sum: f64, squares: f64| {
@@ -186,13 +190,14 @@ pub(super) fn rebalancing(cluster: &Cluster<'_>, lost: usize) -> Option<(Vec<VmI
     if manager.scheduler != Scheduler::Static || imbalance(sum, squares) <= threshold {
         return None;
     }
-    let (mut lowest, mut best) = (imbalance(sum, squares) * (1.0 - MARGIN), None);
+    let mut lowest = imbalance(sum, squares) * (1.0 - MARGIN);
+    let mut best = None;
     for (from, source) in nodes.iter().enumerate() {
         let guests = &cluster.guests[source.node];
         for (guest, rules) in guests.iter().filter_map(|guest| Some((guest, guest.ha.as_ref()?))) {
             let peers =
                 rules.together.iter().filter_map(|vm| guests.iter().find(|guest| guest.id == *vm));
-            let bundle = Vec::from_iter(peers.chain([guest]));
+            let bundle: Vec<_> = peers.chain([guest]).collect();
             let load_on = |place: usize| -> f64 {
                 let [cpus, memory] = nodes[place].whole;
                 bundle
@@ -203,7 +208,8 @@ pub(super) fn rebalancing(cluster: &Cluster<'_>, lost: usize) -> Option<(Vec<VmI
                     .sum()
             };
             for to in manager.allowed(rules).into_iter().filter(|to| *to != from) {
-                let (less, more) = (load_on(from), load_on(to));
+                let less = load_on(from);
+                let more = load_on(to);
                 let change = less * (less - 2.0 * loads[from]) + more * (more + 2.0 * loads[to]);
                 let after = imbalance(sum - less + more, squares + change);
                 if after < lowest - ROUNDING {
@@ -225,7 +231,8 @@ fn topsis(rows: &[[f64; 4]]) -> Vec<f64> {
         (scale, values().fold(f64::MAX, f64::min), values().fold(0.0, f64::max))
     });
     let score = |row: &[f64; 4]| {
-        let (mut to_best, mut to_worst) = (0.0, 0.0);
+        let mut to_best = 0.0;
+        let mut to_worst = 0.0;
         for (value, (scale, best, worst)) in row.iter().zip(columns) {
             to_best += ((value - best) * scale).powi(2);
             to_worst += ((value - worst) * scale).powi(2);

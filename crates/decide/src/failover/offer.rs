@@ -61,7 +61,8 @@ fn is_reclaimable(
     learned: &Learned,
     settings: &Settings,
 ) -> bool {
-    let (now, oldest) = (snapshot.at, gates::oldest_reading(settings));
+    let now = snapshot.at;
+    let oldest = gates::oldest_reading(settings);
     let Ok(methods) = methods::usable(Resource::Memory, vm, own, now, oldest) else {
         return false;
     };
@@ -72,6 +73,6 @@ fn is_reclaimable(
         && gates::unmanageable(vm, Resource::Memory, snapshot).is_none()
         && !matches!(vm.hold, Some(Hold::Release { .. }))
         && vm.memory.need.value().is_some_and(|need| !need.includes_cache)
-        && (learned.manual_edit_hold(vm.id, Resource::Memory, now, forbids)).is_none()
-        && (learned.backs_off_until(vm.id, method.method, false, now)).is_none()
+        && learned.manual_edit_hold(vm.id, Resource::Memory, now, forbids).is_none()
+        && learned.backs_off_until(vm.id, method.method, false, now).is_none()
 }

@@ -48,15 +48,16 @@ impl<'a> Placement<'a> {
             guest.state() == HaState::Stopped && (*node == lost || !nodes[*node].online)
         });
         let guests = homeless.iter().chain(stopped);
-        let mut waiting = Vec::from_iter(
-            guests.filter_map(|&(it, from)| Some((it, from, it.ha.as_ref()?, Vec::new()))),
-        );
+        let mut waiting: Vec<_> = guests
+            .filter_map(|&(it, from)| Some((it, from, it.ha.as_ref()?, Vec::new())))
+            .collect();
         // `ct:200` comes before `vm:1000`, and that before `vm:101`.
         waiting.sort_by_cached_key(|(it, ..)| (it.kind == GuestKind::Qemu, it.id.to_string()));
         let mut manager = Manager::new(cluster, lost, counted);
         while !waiting.is_empty() {
             for (guest, from, rules, mut tried) in std::mem::take(&mut waiting) {
-                let (vmid, choice) = (Some(guest.id), manager.place(guest, from, rules, &tried));
+                let vmid = Some(guest.id);
+                let choice = manager.place(guest, from, rules, &tried);
                 match choice.map(|to| (to, refusal(guest, &nodes[to]))) {
                     _ if rules.state == HaState::Stopped => {}
                     Some((to, None)) => placement.add(cluster, (guest, from), to),
@@ -95,8 +96,8 @@ impl<'a> Placement<'a> {
             let left = size.for_guests.as_f64() - all.map(taken).sum::<Mib>().as_f64();
             Some((node, left))
         };
-        let mut capacities = Vec::from_iter(cluster.survivors(self.lost).filter_map(capacity_of));
-        let mut guests = Vec::from_iter(homeless.iter().filter(|(guest, _)| guest.ha.is_none()));
+        let mut capacities: Vec<_> = cluster.survivors(self.lost).filter_map(capacity_of).collect();
+        let mut guests: Vec<_> = homeless.iter().filter(|(guest, _)| guest.ha.is_none()).collect();
         guests.sort_by_key(|(guest, _)| Reverse(taken(&Footprint::arrival(guest, true))));
         for &(guest, from) in guests {
             let refusal_of = |node: usize| refusal(guest, &cluster.facts.nodes[node]);
@@ -134,7 +135,7 @@ impl<'a> Placement<'a> {
         let returns_memory = matches!(node.agent, Ok(_) | Err(AgentObstacle::NoOffer));
         if guest.0.starts_reduced && guest.0.ha.is_some() && !returns_memory {
             let node = node.name.clone();
-            (self.obstacle).get_or_insert(FailoverObstacle::StaysReduced { node });
+            self.obstacle.get_or_insert(FailoverObstacle::StaysReduced { node });
         }
         self.arrivals[to].push(arrival(cluster, guest, to));
     }
@@ -161,7 +162,8 @@ fn are_its_nodes_away(cluster: &Cluster<'_>, lost: usize, from: usize, rules: &H
 
 /// The reason why `guest` does not start on `node`.
 fn refusal(guest: &GuestFacts, node: &NodeFacts) -> Option<FailoverObstacle> {
-    let (vmid, name) = (Some(guest.id), &node.name);
+    let vmid = Some(guest.id);
+    let name = &node.name;
     let missing = guest.resources.iter().find(|(_, nodes)| !nodes.contains(name));
     match (missing, node.size) {
         (Some(&(resource, _)), _) => {

@@ -19,7 +19,10 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
     let each = MoreGuests::typical_size(
         cluster.guests.iter().flatten().map(|guest| (guest.kind, size(guest))),
     );
-    let each = each.filter(|_| cluster.ha_guests > 0)?;
+    if cluster.ha_guests <= 0 {
+        return None;
+    }
+    let each = each?;
 
     let new = new_guests(cluster, each);
     let survives = |count: &usize| {
@@ -27,8 +30,11 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
         let answer = |lost| cluster.takeover(lost, Scope::Ha, false).answer;
         (0..facts.nodes.len()).all(|lost| answer(lost) != FailoverAnswer::No)
     };
-    let count =
-        if survives(&0) { Vec::from_iter(1..=new.len()).partition_point(survives) } else { 0 };
+    let count = if survives(&0) {
+        (1..=new.len()).collect::<Vec<_>>().partition_point(survives)
+    } else {
+        0
+    };
     let nodes = facts.nodes.iter().map(|node| MoreOnNode {
         node: node.name.clone(),
         count: new[..count].iter().filter(|guest| guest.node == node.name).count(),
@@ -39,11 +45,12 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
 /// The guests that fit while no node fails, each on the node that has the most capacity then.
 fn new_guests(cluster: &Cluster<'_>, each: Mib) -> Vec<GuestFacts> {
     let capacity_of = |at: usize| {
-        let (node, footprints) = (&cluster.facts.nodes[at], &cluster.footprints[at]);
+        let node = &cluster.facts.nodes[at];
+        let footprints = &cluster.footprints[at];
         let taken = footprints.iter().map(|footprint| footprint.least).sum();
         Some((&node.name, node.size?.for_guests.saturating_sub(taken)))
     };
-    let mut capacities = Vec::from_iter(cluster.survivors(usize::MAX).filter_map(capacity_of));
+    let mut capacities: Vec<_> = cluster.survivors(usize::MAX).filter_map(capacity_of).collect();
     let ids = (FIRST_ID..FIRST_ID + MOST).filter_map(|id| VmId::try_from(id).ok());
     let place = |id: VmId| {
         let (node, capacity) = capacities.iter_mut().rev().max_by_key(|(_, capacity)| *capacity)?;

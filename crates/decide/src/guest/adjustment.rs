@@ -99,8 +99,7 @@ impl Evaluation<'_> {
             Resource::Cpu => Size::ZERO,
         };
         let ahead = floor + state.rise.lead();
-        let stop =
-            |size| (range.stop_for(method, size)).max(method.valid_sizes.stop_at_least(ahead));
+        let stop = |size| range.stop_for(method, size).max(method.valid_sizes.stop_at_least(ahead));
         let is_calm = floor > Size::ZERO && enough < Size::INFINITE;
         let only_need = stop(enough.min(floor + Size::from(TUNING.above_margin) * 0.5));
         let used = match self.size_beside_growth(vm, method, learned) {
@@ -151,8 +150,7 @@ impl Evaluation<'_> {
         let owed = resting.filter(|size| {
             is_held_below(vm, method, *size, learned) || is_displaced && method.grows_to(*size)
         });
-        let from_spare =
-            (need.from_spare).or(owed.map(|size| (size, GrowReason::Return { waits })));
+        let from_spare = need.from_spare.or(owed.map(|size| (size, GrowReason::Return { waits })));
         // pvestatd keeps its own balance among the VMs that it still moves.
         let pvestatd_size =
             if resource == Resource::Memory && !vm.memory.auto_ballooning().can_lower() {
@@ -364,7 +362,7 @@ impl Evaluation<'_> {
         let resource = method.method.resource();
         let is_cut = |hold: ManualEditHold| hold.forbids(true);
         if !method.grows_to(size)
-            || (learned.manual_edit_hold(vm.id, resource, self.now, is_cut)).is_some()
+            || learned.manual_edit_hold(vm.id, resource, self.now, is_cut).is_some()
             || self.used_up_budget(vm, resource).is_some()
         {
             return None;

@@ -214,7 +214,7 @@ impl Evaluation<'_> {
 
         // The policy knows only the lowest minimum of the schedule, and the present one can need the second method.
         let from_spare = need.from_spare.map(|(size, _)| size);
-        let highest = (need.wanted.size.max(min)).max(from_spare.unwrap_or_default());
+        let highest = need.wanted.size.max(min).max(from_spare.unwrap_or_default());
         let present = methods.method_towards(highest);
         let (method, occupied) = self.start_of_change(vm, present, need);
         let range = Range::for_change(&self.limits(vm, &method), &method, methods.reach());
@@ -235,7 +235,8 @@ impl Evaluation<'_> {
         allowed.offer = Offer {
             resting_size,
             without_unused_growth: self.without_unused_growth(vm, present, &range, need, learned),
-            growth_unused_for: (state.growth_unused_since)
+            growth_unused_for: state
+                .growth_unused_since
                 .map_or(Duration::ZERO, |at| self.now.since(at)),
             low_reading: method.shrinks_to(to).then_some(need.read),
             ..Offer::default()

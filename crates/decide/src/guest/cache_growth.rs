@@ -36,11 +36,8 @@ pub(crate) enum CacheRequest {
 /// The memory that `vm` has got for its page cache above its configured size, and still holds.
 pub(super) fn held(vm: &VmView, learned: &Learned, now: Moment) -> Size {
     let state = learned.state(vm.id, Resource::Memory);
-    let (Some(growth), Some((_, has))) =
-        (state.cache_growth, state.balloon.size_and_target(vm, now))
-    else {
-        return Size::ZERO;
-    };
+    let Some(growth) = state.cache_growth else { return Size::ZERO };
+    let Some((_, has)) = state.balloon.size_and_target(vm, now) else { return Size::ZERO };
     let from = growth.from.max(vm.configured_options.most_memory().into());
     (growth.to.min(has) - from).max(Size::ZERO)
 }

@@ -390,8 +390,8 @@ impl Evaluation<'_> {
         if let Some(hold) = learned.manual_edit_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
         }
-        if let (Resource::Memory, Some(until)) =
-            (resource, learned.keep_memory_until(vm.id, self.now))
+        if let Resource::Memory = resource
+            && let Some(until) = learned.keep_memory_until(vm.id, self.now)
         {
             return Err(Reason::MemoryInUse { until });
         }
@@ -421,7 +421,9 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Option<Moment> {
         let first = self.vm_settings().watch_first;
-        let after_start = (vm.uptime.get())
+        let after_start = vm
+            .uptime
+            .get()
             .map(|uptime| self.now - uptime + first.min(TUNING.start_lasts))
             .filter(|end| *end > self.now);
         let state = learned.state(vm.id, resource);

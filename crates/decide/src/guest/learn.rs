@@ -100,7 +100,9 @@ impl Evaluation<'_> {
         };
         let balloon = &mut learned.state_mut(vm.id, resource).balloon;
         let mut to_target = Size::ZERO;
-        if let (Resource::Memory, Some(size)) = (resource, size) {
+        if let Resource::Memory = resource
+            && let Some(size) = size
+        {
             balloon.record_size(vm, size, self.now);
             to_target = balloon.distance_to_target(vm, self.now);
         }
@@ -171,7 +173,7 @@ impl Evaluation<'_> {
         let mut under_pressure = usage.under_pressure;
         let mut was_killed = false;
         if resource == Resource::Memory {
-            usage.least = (usage.least).max(watchdog::least_size(vm, usage.need().to_mib()));
+            usage.least = usage.least.max(watchdog::least_size(vm, usage.need().to_mib()));
             state.rise.record(usage.need(), usage.read);
             state.recent_need.record(vm, usage.need().to_mib(), self.now);
             let kills = state.kills.get_or_insert_default();
@@ -305,7 +307,8 @@ impl Evaluation<'_> {
 
 /// Whether neither the method in `settings` nor Proxmox VE moves `method`. False for `off`, which forbids all changes.
 fn is_left_behind(method: Method, vm: &VmView, settings: &VmSettings) -> bool {
-    let (cpu, memory) = (settings.cpu.method, settings.memory.method);
+    let cpu = settings.cpu.method;
+    let memory = settings.memory.method;
     match method {
         Method::Vcpus => cpu == CpuMethod::Cpulimit,
         Method::Cores => matches!(cpu, CpuMethod::Cpulimit | CpuMethod::Auto),

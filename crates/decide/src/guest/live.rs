@@ -129,9 +129,12 @@ pub(crate) fn needs_more(
 /// The memory below its configured size that the agent has reclaimed from a running VM, and can return within `max`.
 pub(crate) fn reclaimed(vm: &VmView, balloon: &BalloonState, max: Mib, now: Moment) -> Size {
     let sizes = balloon.size_and_target(vm, now);
-    let sizes = sizes.filter(|_| {
-        balloon.is_agents(vm) && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
-    });
+    let sizes =
+        if balloon.is_agents(vm) && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped {
+            sizes
+        } else {
+            None
+        };
     let configured = Size::from(vm.configured_options.most_memory().min(max));
     sizes.map_or(Size::ZERO, |(current, target)| (configured - current.max(target)).max(Size::ZERO))
 }
@@ -143,13 +146,14 @@ pub(crate) fn growth(vm: &VmView, balloon: &BalloonState, now: Moment) -> Size {
         GuestKind::Lxc => vm.memory.total.get().map(Size::from),
     };
     let is_agents = balloon.is_agents(vm) || is_changing_memory(vm);
-    let size = size.filter(|_| is_agents && vm.power != Power::Stopped);
+    let size = if is_agents && vm.power != Power::Stopped { size } else { None };
     (size.unwrap_or_default() - vm.configured_options.most_memory().into()).max(Size::ZERO)
 }
 
 /// The memory above its configured and its present size that a running VM can take with `deflate-on-oom`.
 pub(crate) fn deflatable(vm: &VmView, balloon: &BalloonState, now: Moment) -> Size {
-    let sizes = balloon.size_and_target(vm, now).filter(|_| vm.memory.balloon.deflates_on_oom);
+    let sizes =
+        if vm.memory.balloon.deflates_on_oom { balloon.size_and_target(vm, now) } else { None };
     let configured = Size::from(vm.configured_options.most_memory());
     sizes.map_or(Size::ZERO, |(current, target)| {
         (Size::from(vm.memory.configured) - configured.max(current).max(target)).max(Size::ZERO)

@@ -160,7 +160,8 @@ pub(super) fn cpu_need(usage: &CpuUsage, method: Method) -> Cores {
 
 /// The present usage that `method` must serve; zero if it is unknown.
 pub(super) fn current_usage(vm: &VmView, method: Method) -> Size {
-    let (usage, need) = (vm.cpu.usage.value(), vm.memory.need.value());
+    let usage = vm.cpu.usage.value();
+    let need = vm.memory.need.value();
     match method.resource() {
         Resource::Cpu => usage.map_or(Size::ZERO, |usage| cpu_need(usage, method).into()),
         Resource::Memory => need.map_or(Size::ZERO, |need| need.need.into()),
@@ -225,7 +226,10 @@ const BUSY: f64 = 0.9;
 
 /// The reason for a VM in which one thread uses a whole vCPU while others are idle: more vCPUs do not help it.
 pub(super) fn one_busy_thread(vm: &VmView, method: &UsableMethod) -> Option<Reason> {
-    let usage = vm.cpu.usage.value().filter(|_| method.method.plugs_vcpus())?;
+    if !method.method.plugs_vcpus() {
+        return None;
+    }
+    let usage = vm.cpu.usage.value()?;
     let busiest = usage.busiest_vcpu.filter(|busiest| busiest.fraction() >= BUSY)?;
     let others = method.allocation - Cores::whole(1).into();
     let others_use = current_usage(vm, method.method) - Size(busiest.fraction());

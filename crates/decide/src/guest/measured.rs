@@ -84,7 +84,7 @@ impl Evaluation<'_> {
 
 fn need(vm: &VmView, resource: Resource, cpu_method: Method) -> Reading<Amount> {
     match resource {
-        Resource::Cpu => (vm.cpu.usage.as_ref()).map(|it| Amount::Cpu(cpu_need(it, cpu_method))),
+        Resource::Cpu => vm.cpu.usage.as_ref().map(|it| Amount::Cpu(cpu_need(it, cpu_method))),
         Resource::Memory => vm.memory.need.as_ref().map(|it| Amount::Memory(it.need)),
     }
 }

@@ -215,7 +215,7 @@ impl Rules<'_> {
         };
         let bound = Bound::exactly(BoundCause::Margin, size.min(self.top).max(least), wanted);
         let need = self.method.amount(self.need);
-        Some((bound.with_enough(least)).always_because(Reason::NeedsMore { need }))
+        Some(bound.with_enough(least).always_because(Reason::NeedsMore { need }))
     }
 
     /// A rising guest gets the `size` with its [lead](super::lead).

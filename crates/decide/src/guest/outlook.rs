@@ -84,7 +84,7 @@ impl Evaluation<'_> {
             // A surplus goes back without a time of watching.
             let state = learned.state(vm.id, resource);
             let is_surplus = state.cache_growth.is_some()
-                || (state.lead).is_some_and(|lead| shrink.not_before <= lead.ends().max(self.now));
+                || state.lead.is_some_and(|lead| shrink.not_before <= lead.ends().max(self.now));
             if !is_surplus
                 && let Some(end) = self.watch_end(vm, resource, learned)
                 && shrink.not_before < end

@@ -103,7 +103,8 @@ pub(super) fn size_for_cache(
     wanted: Size,
     most: Size,
 ) -> Option<Size> {
-    let (has, stops) = (method.allocation, &method.valid_sizes);
+    let has = method.allocation;
+    let stops = &method.valid_sizes;
     let mut size = stops.stop_at_least(wanted).min(most);
     if let Some(free) = &vm.memory.bound_free {
         let capacity = free.get()?.saturating_sub(TUNING.numa_reserve);

@@ -62,7 +62,7 @@ impl Unused {
 
     /// Makes that cap the next shrink of the `outlook`, unless the policy has an earlier one.
     pub(super) fn announce(&self, outlook: &mut Outlook, method: &UsableMethod, now: Moment) {
-        let is_next = (outlook.shrink.as_ref()).is_none_or(|next| self.due < next.not_before);
+        let is_next = outlook.shrink.as_ref().is_none_or(|next| self.due < next.not_before);
         if is_next && method.shrinks_to(self.size) {
             outlook.shrink = Some(NextShrink {
                 to: method.amount(self.size),
@@ -136,7 +136,7 @@ impl Evaluation<'_> {
         }
         let least = range.stop_for(method, least.max(need.promised()));
         let method = method.in_one_step();
-        let least = (self.shrink(vm, &method, least, Duration::ZERO, None, learned)).ok()?;
+        let least = self.shrink(vm, &method, least, Duration::ZERO, None, learned).ok()?;
         Some(Surplus {
             without_lead: need.without_lead.max(least).min(method.allocation),
             least,

@@ -142,7 +142,8 @@ impl BalloonState {
             seen.lowered_from = None;
         }
         if let Some(requested) = vm.memory.requested_size() {
-            (target.size, target.set_by) = (requested, SetBy::Agent);
+            target.size = requested;
+            target.set_by = SetBy::Agent;
             seen.lowered_from = None;
         } else if vm.memory.auto_ballooning().can_raise() {
             seen.in_doubt = Some(now);
@@ -182,11 +183,9 @@ impl BalloonState {
 
     pub(crate) fn record_change(&mut self, done: &ChangeResult) {
         let change = &done.change;
-        let (Amount::Memory(from), Amount::Memory(to), Some(seen)) =
-            (change.from, change.to, &mut self.seen)
-        else {
-            return;
-        };
+        let Amount::Memory(from) = change.from else { return };
+        let Amount::Memory(to) = change.to else { return };
+        let Some(seen) = &mut self.seen else { return };
         let reached = done.now.get().map(|size| Size::from(size).to_mib());
         let last = self.target.as_ref();
         let was_stopped = done.outcome == Outcome::Skipped(OutcomeCause::Overtaken)
@@ -273,9 +272,11 @@ impl BalloonState {
         let current = if balloon.device { vm.memory.allocated().get().or(last)? } else { all };
 
         // At a boot, the balloon is empty until the driver runs. Linux does not touch that memory meanwhile.
-        let emptied = seen
-            .filter(|_| current == all)
-            .map(|seen| if seen.size == current { seen.since } else { seen.at });
+        let emptied = if current == all {
+            seen.map(|seen| if seen.size == current { seen.since } else { seen.at })
+        } else {
+            None
+        };
         let reboots = emptied.is_some_and(|at| now.since(at) < MemoryDemand::BOOT);
         let falls = last > Some(current)
             || seen.and_then(|seen| seen.fell).is_some_and(|at| now.since(at) < TUNING.at_rest * 2)

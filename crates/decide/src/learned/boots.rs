@@ -37,7 +37,10 @@ impl Boots {
 
     /// Follows the reading of `vm` at `now`, whose balloon `is_moving` or not.
     pub(crate) fn record_reading(&mut self, vm: &VmView, is_moving: bool, now: Moment) {
-        let Some(uptime) = vm.uptime.get().filter(|_| vm.container.is_none()) else {
+        if vm.container.is_some() {
+            return;
+        }
+        let Some(uptime) = vm.uptime.get() else {
             return;
         };
         self.measured = self.measured.filter(|before| *before <= uptime).map(|_| uptime);
@@ -52,7 +55,8 @@ impl Boots {
                     && !vm.cpu.is_booting
                     && !is_moving
                 {
-                    (self.measured, self.growing) = (Some(uptime), None);
+                    self.measured = Some(uptime);
+                    self.growing = None;
                     self.measure(vm, uptime);
                 }
             }

@@ -43,7 +43,8 @@ impl Learned {
     pub(crate) fn hold(&mut self, vm: &VmView, change: &ByHand, hold: Duration, now: Moment) {
         let method = change.option.method_of(vm.kind());
         let resource = method.resource();
-        let (from, to) = (SizeOption::rank(change.from), SizeOption::rank(change.to));
+        let from = SizeOption::rank(change.from);
+        let to = SizeOption::rank(change.to);
         let held = ManualEditHold {
             value: position(vm, method).map_or(Size::ZERO, Size::from),
             up: (change.option != SizeOption::Shares).then_some(to > from),

@@ -218,7 +218,7 @@ impl Learned {
 
     /// Whether the agent reclaimed `resource` from any VM less than `span` ago.
     pub(super) fn was_reduced(&self, resource: Resource, span: Duration, now: Moment) -> bool {
-        (self.was_reduced.get(&resource)).is_some_and(|at| now.since(*at) < span)
+        self.was_reduced.get(&resource).is_some_and(|at| now.since(*at) < span)
     }
 
     /// Whether a guest has needed memory that the node did not have, `during` these times.
@@ -385,7 +385,8 @@ impl Learned {
             resource.reset_readings();
             resource.refused = None;
             resource.continue_watch();
-            (resource.last_change, resource.taken_over) = (Some(now), Some(now));
+            resource.last_change = Some(now);
+            resource.taken_over = Some(now);
             // Policy data with times ahead of this clock cannot be ordered with new measurements.
             if written > now + CLOCKS_AGREE {
                 resource.forget_policies();

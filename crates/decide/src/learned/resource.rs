@@ -210,7 +210,8 @@ impl ResourceLearned {
 
     /// Resets the consecutive readings after a change.
     pub(crate) fn reset_readings(&mut self) {
-        (self.low, self.calm) = (ConsecutiveReadings::default(), ConsecutiveReadings::default());
+        self.low = ConsecutiveReadings::default();
+        self.calm = ConsecutiveReadings::default();
     }
 
     /// Continues the watch of another node. That node stored the state at its last change, and has measured since.
@@ -234,12 +235,16 @@ impl ResourceLearned {
     }
 
     pub(crate) fn forget_policies(&mut self) {
-        (self.policy, self.parked, self.kills) = (None, None, None);
+        self.policy = None;
+        self.parked = None;
+        self.kills = None;
         self.rise = Rise::default();
     }
 
     pub(crate) fn take_policies(&mut self, from: Self) {
-        (self.policy, self.parked, self.kills) = (from.policy, from.parked, from.kills);
+        self.policy = from.policy;
+        self.parked = from.parked;
+        self.kills = from.kills;
     }
 
     /// The state of the policy `kind`; a new one if there is none.

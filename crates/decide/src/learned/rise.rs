@@ -40,9 +40,11 @@ impl Rise {
         };
         let base = self.base.filter(is_recent).unwrap_or((before, at));
         if value - base.0 >= TUNING.small_step.into() {
-            (self.base, self.rose) = (None, Some(read));
+            self.base = None;
+            self.rose = Some(read);
         } else if before - value >= TUNING.small_step.into() {
-            (self.base, self.rose) = (None, None);
+            self.base = None;
+            self.rose = None;
         } else {
             self.base = Some(base);
         }

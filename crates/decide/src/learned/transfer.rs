@@ -63,7 +63,8 @@ fn forget_policies(memory: &mut Value) {
 fn round(value: &mut Value) {
     match value {
         Value::Number(number) => {
-            if let Some(rounded) = number.as_f64().filter(|_| number.is_f64()).map(rounded)
+            if number.is_f64()
+                && let Some(rounded) = number.as_f64().map(rounded)
                 && let Some(new) = Number::from_f64(rounded)
             {
                 *number = new;

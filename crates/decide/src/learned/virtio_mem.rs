@@ -73,18 +73,17 @@ impl Plugging {
     /// Follows the reading of `vm` at `now`.
     pub(crate) fn record_reading(&mut self, vm: &VmView, now: Moment) {
         let was_stalled = self.fault_for(TUNING.plug_fails_after, now) == Some(PlugFault::Stalled);
-        let (memory, boot) = (&vm.memory, &mut self.boot);
+        let memory = &vm.memory;
+        let boot = &mut self.boot;
         let uptime = vm.uptime.get().unwrap_or(boot.uptime);
         // A reset removes the statistics.
         if uptime < boot.uptime || vm.can.balloon.obstacle() == Some(&CapabilityCause::NoDriver) {
             *boot = Boot::default();
         }
         boot.uptime = uptime;
-        let (Some(device), Some(total), None) =
-            (memory.virtio_mem, memory.guest_total, vm.can.balloon.obstacle())
-        else {
-            return;
-        };
+        let Some(device) = memory.virtio_mem else { return };
+        let Some(total) = memory.guest_total else { return };
+        let None = vm.can.balloon.obstacle() else { return };
         let before = std::mem::replace(&mut boot.device, device);
         if device.requested != before.requested {
             boot.is_lowered = device.requested < before.requested;
@@ -111,7 +110,13 @@ impl Plugging {
                 (device.plugged != VirtioMem::TEST).then_some(true)
             }
             Some(before) if !boot.works => Some(total >= before + Mib(VirtioMem::TEST.0 / 2)),
-            _ => memory.offline.filter(|_| device.growth() >= TUNING.measurable_plug).map(|_| true),
+            _ => {
+                if device.growth() >= TUNING.measurable_plug {
+                    memory.offline.map(|_| true)
+                } else {
+                    None
+                }
+            }
         };
         boot.works = is_online.unwrap_or(boot.works);
 
@@ -167,7 +172,8 @@ impl Plugging {
     ) -> Option<VirtioMemStep> {
         let device = vm.memory.virtio_mem?;
         self.boot.is_exempt = !may_grow;
-        let (has_failed, boot) = (self.has_failed(now), self.boot);
+        let has_failed = self.has_failed(now);
+        let boot = self.boot;
         let fault = self.fault_for(TUNING.plug_shows_within, now);
         let is_offline = fault == Some(PlugFault::Offline);
         self.leaves_offline |= is_offline;

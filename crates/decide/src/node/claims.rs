@@ -64,11 +64,14 @@ pub(super) fn floors(
     free: Size,
     kept_free: &[(Rank, Size)],
 ) -> Vec<Size> {
-    let claims = Vec::from_iter(guests.iter().map(|guest| {
-        let configured = guest.adjustment.configured_share();
-        let claim = Claim::of(guest, Size::ZERO, None);
-        (guest.current.min(guest.adjustment.configured), claim.up_to(configured))
-    }));
+    let claims: Vec<_> = guests
+        .iter()
+        .map(|guest| {
+            let configured = guest.adjustment.configured_share();
+            let claim = Claim::of(guest, Size::ZERO, None);
+            (guest.current.min(guest.adjustment.configured), claim.up_to(configured))
+        })
+        .collect();
     let division = Claim::divide(&claims, free, kept_free);
     let floor = |(guest, (_, claim)): (&GuestTarget<'_>, &(Size, Claim))| {
         if guest.grant.standing().has_range { Size::ZERO } else { claim.size(division) }
@@ -85,12 +88,11 @@ pub(super) fn divide(
     kept_free: &[(Rank, Size)],
     within_bound: Option<f64>,
 ) -> Division<Rank> {
-    let claims = Vec::from_iter(
-        guests
-            .iter()
-            .zip(floors)
-            .map(|(guest, floor)| (guest.current, Claim::of(guest, *floor, within_bound))),
-    );
+    let claims: Vec<_> = guests
+        .iter()
+        .zip(floors)
+        .map(|(guest, floor)| (guest.current, Claim::of(guest, *floor, within_bound)))
+        .collect();
     let division = Claim::divide(&claims, free, kept_free);
     for (guest, (_, claim)) in guests.iter_mut().zip(&claims) {
         guest.target = claim.size(division);

@@ -72,7 +72,7 @@ pub(crate) fn full_node(
         wanted = refused + (memory.buffer - memory.free_after_shrinks()).max(Size::ZERO);
     }
     for demand in [Demand::Growth, Demand::Extra] {
-        let extras = (grants.iter()).filter_map(|g| Some((g.standing().priority, g.refused?)));
+        let extras = grants.iter().filter_map(|g| Some((g.standing().priority, g.refused?)));
         let extras = extras.filter(|(_, request)| request.demand == demand);
         let extras = extras.map(|(priority, request)| (priority, request.extra));
         if let Some((priority, extra)) = extras.reduce(|a, b| (a.0.min(b.0), a.1 + b.1)) {

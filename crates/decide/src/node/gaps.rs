@@ -23,16 +23,19 @@ pub(crate) fn gaps(
     let owed: Size = owed.chain(refused).sum();
     let mut spare = node.as_ref().map_or(Size::ZERO, |node| node.for_extra(owed));
 
-    let mut containers = Vec::from_iter(grants.iter().filter_map(|grant| {
-        let vm = snapshot.vms.get(&grant.standing().vm)?;
-        let hard = vm.container.as_ref()?.hard_limit?;
-        let maximum = maximum(grant, vm, snapshot, hard)?;
-        let size = vm.memory.total.get()?;
-        let next = grant.step.as_ref().map_or(size, |step| step.to.to_mib());
-        let wanted = Size::from(ContainerLimits::with_gap(next, Some(maximum))) - next.into();
-        let open = (Size::from(hard) - size.into()).min(wanted);
-        Some((grant.standing().priority, vm.id, maximum, open, wanted - open))
-    }));
+    let mut containers: Vec<_> = grants
+        .iter()
+        .filter_map(|grant| {
+            let vm = snapshot.vms.get(&grant.standing().vm)?;
+            let hard = vm.container.as_ref()?.hard_limit?;
+            let maximum = maximum(grant, vm, snapshot, hard)?;
+            let size = vm.memory.total.get()?;
+            let next = grant.step.as_ref().map_or(size, |step| step.to.to_mib());
+            let wanted = Size::from(ContainerLimits::with_gap(next, Some(maximum))) - next.into();
+            let open = (Size::from(hard) - size.into()).min(wanted);
+            Some((grant.standing().priority, vm.id, maximum, open, wanted - open))
+        })
+        .collect();
     // The lowest priority loses its gap first, and the highest gets one first.
     containers.sort_by_key(|&(priority, ..)| Reverse(priority));
     while spare < Size::ZERO

@@ -47,9 +47,8 @@ impl LiveGuest<'_> {
 
     /// Whether the agent would give the guest more memory for a rise.
     fn can_grow(&self) -> bool {
-        let (Some(method), Some(configured)) = (&self.method, self.configured) else {
-            return false;
-        };
+        let Some(method) = &self.method else { return false };
+        let Some(configured) = self.configured else { return false };
         let max = self.grant.allowed().max.map_or(Size::ZERO, Size::from);
         // The maximum is within the reach of all methods, so DIMMs count too.
         let is_below_max = method.grows_to(max);

@@ -159,7 +159,9 @@ impl Managed {
         let configured = Size::from(vm.configured_options.memory);
         self.growing += growth;
         self.untouched += sudden_growth;
-        if let Some(occupied) = vm.memory.resident.get().filter(|_| limit > configured) {
+        if limit > configured
+            && let Some(occupied) = vm.memory.resident.get()
+        {
             let used = Size::from(occupied) + sudden_growth;
             let hard = limit.max(container.hard_limit.unwrap_or_default().into());
             self.untouched += (hard - used).max(Size::ZERO);
@@ -427,7 +429,7 @@ impl NodeMemory {
         let is_tightest = self.kept_for_pvestatd() > self.kept_beside_growth();
         NodeObstacle {
             has_vms_without_range: self.has_vms_without_range,
-            auto_ballooned: self.protected_vm().filter(|_| is_tightest),
+            auto_ballooned: if is_tightest { self.protected_vm() } else { None },
         }
     }
 

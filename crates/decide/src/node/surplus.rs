@@ -14,8 +14,7 @@ use crate::tuning::TUNING;
 
 /// Takes as much surplus as the node lacks after it has `granted` this much to scale-ups. Unused leads go before caches.
 pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: Size) {
-    let refused: Size =
-        (grants.iter().filter_map(|g| g.refused)).map(|request| request.extra).sum();
+    let refused: Size = grants.iter().filter_map(|g| g.refused).map(|request| request.extra).sum();
     // A balloon takes seconds to free memory, so it starts while the next step of a rise is not due yet.
     let next_steps = (granted - memory.for_extra(Size::ZERO)).clamp(Size::ZERO, granted);
     let for_guests = refused + next_steps - memory.being_freed;
@@ -24,16 +23,19 @@ pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: S
     let cause =
         if for_guests >= for_node { ReclaimCause::Growth } else { memory.cause(Size::ZERO) };
 
-    let mut holders = Vec::from_iter(grants.iter_mut().filter_map(|grant| {
-        let surplus = grant.offer().surplus.clone()?;
-        Some((grant, surplus))
-    }));
+    let mut holders: Vec<_> = grants
+        .iter_mut()
+        .filter_map(|grant| {
+            let surplus = grant.offer().surplus.clone()?;
+            Some((grant, surplus))
+        })
+        .collect();
     // The largest lead comes first, so that few guests change.
     holders.sort_by(|(_, a), (_, b)| {
         let lead = |of: &Surplus| of.method.allocation - of.without_lead;
         lead(b).0.total_cmp(&lead(a).0)
     });
-    let mut sizes = Vec::from_iter(holders.iter().map(|(_, it)| it.method.allocation));
+    let mut sizes: Vec<_> = holders.iter().map(|(_, it)| it.method.allocation).collect();
     for ((_, surplus), size) in holders.iter().zip(&mut sizes) {
         if lacks > Size::ZERO {
             lacks -= *size - surplus.without_lead;
@@ -70,7 +72,7 @@ pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
 
     let largest = memory.largest_cache(grants.iter().map(|g| g.measured().grown_cache).sum());
 
-    let mut guests = Vec::from_iter(grants.iter_mut().filter(|g| g.step.is_none()));
+    let mut guests: Vec<_> = grants.iter_mut().filter(|g| g.step.is_none()).collect();
     guests.sort_by_key(|g| std::cmp::Reverse(g.standing().priority));
     // The highest priority that got too little, and what it lacks.
     let mut waiting = None;

@@ -45,7 +45,7 @@ pub(crate) fn upkeep(
         outdated.extend(guest.outdated_shrink(is_node_running_out, now));
         outdated.extend(guest.size_without_balloon(now));
 
-        let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
+        let own: Vec<_> = changes.iter().filter(|change| change.vm == vm.id).collect();
         if own.is_empty()
             && let Some(taken) = guest.taken_size(now)
         {

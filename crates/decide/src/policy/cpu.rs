@@ -62,7 +62,7 @@ impl CpuRule {
         let grow = |used| (self.when_full(observation, waited), full_use(observation, used));
         let demand = Demand {
             need: clamp_size(mean(observation.usage), observation.max),
-            grow: full.filter(|_| observation.allocation < observation.max).map(grow),
+            grow: if observation.allocation < observation.max { full.map(grow) } else { None },
             is_full,
             waited,
             grows: (observation.allocation * FULL, FULL_FOR),
@@ -87,7 +87,8 @@ impl CpuRule {
         // The waiting time is a mean of the tick. It must not be added to the higher usage after a scale-up.
         let mean_need = is_changed.then(|| mean(observation.usage) + waiting);
         let mut most = Size::ZERO;
-        let (mut full_from, mut full) = (0, None);
+        let mut full_from = 0;
+        let mut full = None;
         for (index, sample) in observation.usage.iter().enumerate() {
             // Growth and shrinking use the same measure, so that no shrink ends at a size that is full.
             let need = mean_need.map_or(sample.value + waiting, |mean| mean.max(sample.value));
@@ -137,8 +138,12 @@ impl CpuRule {
     /// The need that follows from the waiting time of the vCPUs, if it is clearly more than the allocation, or if the vCPUs
     /// wait for a CPU limit.
     fn need_with_waiting(&self, observation: &Observation<'_>) -> Option<Size> {
-        let waiting = observation.waiting.filter(|_| !observation.more_can_wait)?;
-        let (allocation, samples) = (observation.allocation, samples_with_waiting(observation));
+        if observation.more_can_wait {
+            return None;
+        }
+        let waiting = observation.waiting?;
+        let allocation = observation.allocation;
+        let samples = samples_with_waiting(observation);
         let waiting = Size::from(waiting)
             * length(observation.usage).div_duration_f64(length(&samples)).max(1.0);
         // A busy node reads the counters late, so the usage can seem larger than the allocation. This excess does not show

@@ -94,7 +94,8 @@ impl Forecast {
     fn limit_shrink(&self, observation: &Observation<'_>, want: &mut Want) {
         for coming in [1, 2].map(|n| quarter(observation.second_of_week + n * QUARTER)) {
             if let Some((size, expected)) = self.kept_size(observation, coming, want.amount) {
-                (want.amount, want.reason) = (size, peak_ahead(observation, expected, coming));
+                want.amount = size;
+                want.reason = peak_ahead(observation, expected, coming);
             }
         }
         if let Some(outlook) = &mut want.outlook {
@@ -128,8 +129,8 @@ impl Forecast {
         quarter: u32,
         to: Size,
     ) -> Option<(Size, Size)> {
-        let (expected, most) =
-            (self.expected(quarter)?, observation.allocation.min(observation.max));
+        let expected = self.expected(quarter)?;
+        let most = observation.allocation.min(observation.max);
         let size = without_small_shrink(observation, with_headroom(observation, expected));
         (to < most && expected >= grows_at(observation, to)).then(|| (size.min(most), expected))
     }
@@ -185,7 +186,7 @@ impl Forecast {
     /// The largest expected peaks, in the order of the day.
     pub(super) fn peaks(&self, resource: Resource) -> Vec<KnownPeak> {
         let rise = |quarter: &u32| Some((*quarter, self.expected_rise(*quarter)?));
-        let mut rises = Vec::from_iter(self.quarters.keys().filter_map(rise));
+        let mut rises: Vec<_> = self.quarters.keys().filter_map(rise).collect();
         rises.sort_by(|(_, one), (_, other)| other.0.total_cmp(&one.0));
         rises.truncate(LISTED);
         rises.sort_by_key(|(quarter, _)| *quarter);
@@ -227,7 +228,8 @@ fn grows_at(observation: &Observation<'_>, size: Size) -> Size {
 /// The size for the `expected` need. The VM grows only if this need would make it grow anyway, and its memory by at least
 /// the reserve. Otherwise a slow rise would cause a small scale-up in every quarter.
 fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
-    let (has, size) = (observation.allocation, with_headroom(observation, expected));
+    let has = observation.allocation;
+    let size = with_headroom(observation, expected);
     let grows_at = grows_at(observation, has);
     if expected < grows_at { size.min(has) } else { size.max(has + (has - grows_at)) }
 }

@@ -34,7 +34,7 @@ pub(crate) fn question(
         min: resource.amount(min),
         max: resource.amount(max),
         step: resource.amount(observation.grain),
-        used: (observation.usage.iter()).map(|sample| resource.amount(sample.value)).collect(),
+        used: observation.usage.iter().map(|sample| resource.amount(sample.value)).collect(),
         waiting: observation.waiting.map(Amount::Cpu),
         short: observation.under_pressure,
     }
@@ -69,7 +69,8 @@ pub(crate) fn answered(
         // The first answer comes within seconds. Only memory cannot wait for it.
         let waits = answer.is_none() && observation.resource == Resource::Cpu;
         if waits || adaptive.amount < observation.allocation {
-            (adaptive.amount, adaptive.reason) = (observation.allocation, Reason::Fits);
+            adaptive.amount = observation.allocation;
+            adaptive.reason = Reason::Fits;
         }
         adaptive.enough = adaptive.enough.max(observation.allocation).min(adaptive.amount);
         let outlook = adaptive.outlook.as_mut();

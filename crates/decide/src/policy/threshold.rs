@@ -115,7 +115,8 @@ impl Policy for Threshold {
 impl Threshold {
     /// The usage at which the VM grows, the usage below which it shrinks, and the sizes for its highest usages.
     fn outlook(&self, observation: &Observation<'_>) -> Outlook {
-        let (settings, resource) = (observation.settings, observation.resource);
+        let settings = observation.settings;
+        let resource = observation.resource;
         let tolerance = settings.damping.tolerance.fraction();
         let high = observation.allocation * (settings.high.fraction() * (1.0 + tolerance));
         let low = observation.allocation * (settings.low.fraction() * (1.0 - tolerance));
@@ -177,7 +178,8 @@ impl Threshold {
     /// The vCPUs that waited for a busy node, as a mean over the same time as the usage. The waiting time at a size that
     /// `is_new` can belong to the old size.
     fn mean_waiting(&mut self, observation: &Observation<'_>, is_new: bool) -> Option<Cores> {
-        let (at, span) = (observation.now, length(observation.usage));
+        let at = observation.now;
+        let span = length(observation.usage);
         // A throttled VM also waits for its own limit, and the processes of a container wait for each other.
         let is_throttled = observation.throttled.is_some_and(|fraction| fraction.fraction() > 0.0);
         let counts = observation.kind == GuestKind::Qemu && !is_throttled && !is_new;
@@ -192,7 +194,8 @@ impl Threshold {
     /// Stores the wanted size. Returns the smallest size of the window for scale-up and the largest size of the window
     /// for shrinking.
     fn stabilize(&mut self, observation: &Observation<'_>, wanted: Size) -> (Size, Size) {
-        let (now, damping) = (observation.now, &observation.settings.damping);
+        let now = observation.now;
+        let damping = &observation.settings.damping;
         let highest = |peaks: &mut Peaks, size, window| {
             peaks.remove_older_than(now, window);
             peaks.add(now, size, 1.0);
@@ -211,7 +214,8 @@ impl Threshold {
     /// The smallest size for the highest usage of the last ten minutes. The present size if the VM is under pressure or
     /// was measured for less time.
     fn enough_now(&self, observation: &Observation<'_>) -> Size {
-        let (now, usages) = (observation.now, &self.usages);
+        let now = observation.now;
+        let usages = &self.usages;
         if observation.under_pressure || !usages.observed_for(now, TUNING.enough_window) {
             return observation.allocation;
         }
@@ -222,7 +226,8 @@ impl Threshold {
     /// The size of the VM at the start of the `rate` period, or the oldest known size.
     fn at_start_of_period(&mut self, observation: &Observation<'_>) -> Size {
         let rate = observation.settings.damping.rate;
-        let (now, size) = (observation.now, observation.allocation);
+        let now = observation.now;
+        let size = observation.allocation;
         if rate.up.is_none() && rate.down.is_none() {
             self.held.clear();
             return size;
@@ -241,7 +246,8 @@ impl Threshold {
 
 /// The size that the thresholds ask for at this `usage`, which is `fraction` of the allocation, and the reason.
 fn by_thresholds(observation: &Observation<'_>, usage: Size, fraction: f64) -> (Size, Reason) {
-    let (high, low) = (observation.settings.high, observation.settings.low);
+    let high = observation.settings.high;
+    let low = observation.settings.low;
     let shown = Percent::from_fraction(fraction);
     let tolerance = observation.settings.damping.tolerance.fraction();
     let size = observation.allocation - observation.overhead;
@@ -343,7 +349,8 @@ fn largest_step(resource: Resource, before: Size, fraction: Percent) -> Size {
 
 /// `size`, plus the whole steps that it lacks of `needed`.
 fn raised_to(resource: Resource, size: Size, needed: Size) -> Size {
-    let (step, missing) = (step(resource), needed - size);
+    let step = step(resource);
+    let missing = needed - size;
     // A rounding error must not add a step.
     size + step * (missing / step - 1e-9).ceil().max(0.0)
 }

@@ -71,7 +71,8 @@ pub(super) struct PeakWindow {
 impl PeakWindow {
     /// Stores the allocation, the need, and whether the VM uses its whole allocation.
     pub(super) fn record(&mut self, observation: &Observation<'_>, need: Size, is_full: bool) {
-        let (now, allocation) = (observation.now, observation.allocation);
+        let now = observation.now;
+        let allocation = observation.allocation;
         let recently = now - observation.longest_interruption..=now;
         let last = self.last.replace(now);
         if !last.is_some_and(|last| recently.contains(&last)) {
@@ -167,7 +168,8 @@ impl PeakWindow {
                 }
                 _ => observation.allocation,
             };
-            let (need, peak) = (resource.amount(demand.need), resource.amount(peak));
+            let need = resource.amount(demand.need);
+            let peak = resource.amount(peak);
             let enough = Some(resource.amount(amount));
             let recent = Some(RecentNeed { need, peak, within });
             (amount, Reason::CalmedDown { enough, recent })
@@ -230,7 +232,8 @@ impl PeakWindow {
         let (not_before, higher) = shrinks.min_by_key(|(at, _)| *at)?;
 
         // The VM shrinks to the highest peak that is left by then. The last peak is the present need, which stays.
-        let (now, not_before) = (observation.now, not_before.max(observation.now));
+        let now = observation.now;
+        let not_before = not_before.max(observation.now);
         let stays = |at, until| at == now || self.leaves_window(at, rule) > until;
         let (_, peak) = self.peaks.iter().find(|(at, _)| stays(*at, not_before))?;
         let amount = |size| observation.resource.amount(size);

@@ -138,7 +138,8 @@ impl Ledger {
             _ => tags.contains(tag),
         };
         let mut named: BTreeMap<&String, Vec<&Line>> = BTreeMap::new();
-        let (mut unnamed, mut overlap) = (Vec::new(), false);
+        let mut unnamed = Vec::new();
+        let mut overlap = false;
         for line in &self.lines {
             let names: Vec<&String> = match key {
                 CustomerKey::Pool => line.pool.iter().collect(),

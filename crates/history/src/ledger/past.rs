@@ -25,7 +25,9 @@ pub struct PastGuest {
 
 impl From<PastGuest> for RunningVm {
     fn from(past: PastGuest) -> Self {
-        let (guest, pool, tags) = (past.guest, past.pool, past.tags);
+        let guest = past.guest;
+        let pool = past.pool;
+        let tags = past.tags;
         let labels = Labels { pool, tags };
         let sizes = [past.cpu.as_f64() * 1000.0, past.memory.as_f64()];
         match past.profile {
@@ -47,7 +49,7 @@ pub fn write_past_ledger(
     time: Range<Moment>,
     guests: impl Iterator<Item = PastGuest>,
 ) -> io::Result<()> {
-    let guests = Vec::from_iter(guests.map(RunningVm::from));
+    let guests: Vec<_> = guests.map(RunningVm::from).collect();
     let end = time.end.as_millis();
     let mut meter = Meter::default();
     let mut record = |wall: i64, seen: Vec<RunningVm>| {

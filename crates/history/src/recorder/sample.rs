@@ -92,7 +92,7 @@ impl Sample {
         let mut sample = Self::from_amounts(
             vm.id,
             both(cpu),
-            both(memory).filter(|_| !has_cache),
+            if has_cache { None } else { both(memory) },
             throttled.map_or(0.0, Percent::fraction),
         );
         sample.guest = Guest::from(vm);
@@ -121,7 +121,8 @@ impl Usage {
 
     /// Converts sums over milliseconds to sums over seconds. Less than half a second counts as unknown.
     fn in_seconds(self) -> Self {
-        let (ms, seconds) = (self.seconds, (self.seconds + 500) / 1000);
+        let ms = self.seconds;
+        let seconds = (self.seconds + 500) / 1000;
         // The sums cover the rounded time, so that their means stay true.
         let round = |sum: i64| (sum * seconds + ms / 2) / ms;
         if seconds == 0 {

@@ -186,7 +186,7 @@ impl Writer {
     fn write_pressure_events(&mut self) -> Result<(), String> {
         if !self.taken_pressure_events.is_empty() {
             let open = |path: &Path| Store::open(path, seconds(clock::now()));
-            (self.samples)
+            self.samples
                 .write(open, |store| store.add_pressure_events(&self.taken_pressure_events))?;
             self.taken_pressure_events.clear();
         }
@@ -195,7 +195,7 @@ impl Writer {
 
     fn write_page(&mut self) -> Result<(), String> {
         if let Some(page) = &self.page {
-            let spent = (self.ledger).write(Store::open_ledger, |store| store.charge(page))?;
+            let spent = self.ledger.write(Store::open_ledger, |store| store.charge(page))?;
             self.set_spent(spent);
             self.page = None;
         }

@@ -30,7 +30,8 @@ impl Store {
     pub(crate) fn open(path: &Path, now: i64) -> Result<Self, StoreError> {
         let mut tables = vec![("guest", GUEST.to_owned()), ("minute", MINUTE.to_owned())];
         tables.extend(LEVELS[1..].iter().map(|level| {
-            let (table, columns) = (level.table, level.columns().replace(',', " INTEGER,"));
+            let table = level.table;
+let columns = level.columns().replace(',', " INTEGER,");
             let definition = format!(
                 "CREATE TABLE {table} (guest INTEGER, t INTEGER, {columns} INTEGER, PRIMARY KEY (guest, t)) WITHOUT ROWID"
             );

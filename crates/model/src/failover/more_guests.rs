@@ -85,12 +85,14 @@ impl MoreGuests {
                 count: most.min((capacity / each.as_f64()) as usize),
             }
         };
-        let (mut nodes, mut at_safe_limit) = (Vec::from_iter(nodes.iter().map(on_node)), false);
+        let mut nodes: Vec<_> = nodes.iter().map(on_node).collect();
+        let mut at_safe_limit = false;
         let figures = reports.iter().flat_map(|report| &report.overcommit);
         for figure in figures.filter(|it| it.memory.configured_mib > it.memory.capacity_mib) {
             let most = (figure.memory.left().as_f64() / each.as_f64()) as usize;
             for more in nodes.iter_mut().filter(|it| it.node == figure.node && it.count > most) {
-                (more.count, at_safe_limit) = (most, true);
+                more.count = most;
+                at_safe_limit = true;
             }
         }
         Some(Self { at_safe_limit, ..Self::new(each, spare.is_some(), nodes) })
@@ -111,8 +113,11 @@ impl MoreGuests {
 /// A guest with an unknown need keeps its size. A container keeps its limit, but occupies only what it uses.
 fn sufficient(guest: &GuestNeed) -> Mib {
     let size = guest.memory.size.or(guest.memory.has);
-    let peak =
-        guest.memory.peak.filter(|_| guest.kind == GuestKind::Lxc && !guest.memory.provisional);
+    let peak = if guest.kind == GuestKind::Lxc && !guest.memory.provisional {
+        guest.memory.peak
+    } else {
+        None
+    };
     let at_peak = peak.map(|it| sufficient_size(guest.kind, Resource::Memory.amount(it)).value());
     size.map_or(Mib::ZERO, |size| Mib::from_f64(size.min(at_peak.unwrap_or(size))))
 }

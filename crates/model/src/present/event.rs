@@ -113,7 +113,8 @@ impl fmt::Display for Sentence<'_> {
                 let limit = to
                     .filter(|to| *to > 0)
                     .map_or(String::new(), |_| default_limit(*option, guest));
-                let (from, to) = (option.show(*from), option.show(*to));
+                let from = option.show(*from);
+                let to = option.show(*to);
                 write!(f, "{} was changed by hand, {from} → {to}: ", option.name())?;
                 if !hold.is_zero() {
                     let hold = span(*hold);

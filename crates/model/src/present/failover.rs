@@ -132,12 +132,16 @@ impl Takeover {
     /// `101, 102 to pve2 (full); 103 to pve3; 104 cannot start`. Empty without guests.
     fn moves(&self) -> String {
         let is_full = |target: &Arrivals| self.fails() && self.full_nodes.contains(&target.node);
-        let mut targets = Vec::from_iter(&self.placement);
+        let mut targets: Vec<_> = self.placement.iter().collect();
         targets.sort_by_key(|target| !is_full(target));
-        let mut parts = Vec::from_iter(targets.iter().take(NAMED_NODES).map(|target| {
-            let mark = if is_full(target) { " (full)" } else { "" };
-            format!("{} to {}{mark}", vmids(&target.guests), target.node)
-        }));
+        let mut parts: Vec<_> = targets
+            .iter()
+            .take(NAMED_NODES)
+            .map(|target| {
+                let mark = if is_full(target) { " (full)" } else { "" };
+                format!("{} to {}{mark}", vmids(&target.guests), target.node)
+            })
+            .collect();
         if targets.len() > NAMED_NODES {
             parts.push(format!(
                 "the rest to {}",
@@ -155,7 +159,8 @@ impl Takeover {
 
     /// The reason for `no`.
     pub fn reason(&self) -> Option<String> {
-        let (lacks, nodes) = (rounded_up(self.lacks_mib), listed(&self.full_nodes, "and"));
+        let lacks = rounded_up(self.lacks_mib);
+        let nodes = listed(&self.full_nodes, "and");
         if self.unknown {
             let of_containers =
                 (lacks > Mib::ZERO).then(|| "containers need a week of data".to_owned());
@@ -179,7 +184,9 @@ impl Failover {
                 None => words.to_owned(),
             };
         }
-        (self.summary, self.next, self.notes) = (self.headline(), self.commands(), self.remarks());
+        self.summary = self.headline();
+        self.next = self.commands();
+        self.notes = self.remarks();
         self.moves = self.nodes.iter().filter_map(|loss| self.moves_of(loss)).collect();
         self
     }
@@ -252,7 +259,7 @@ impl Failover {
             FailoverAnswer::No => {
                 let losses = self.nodes.iter();
                 let fatal = losses.filter(|loss| self.main_of(loss).fails());
-                let nodes = listed(&Vec::from_iter(fatal.map(|loss| &loss.node)), "or");
+                let nodes = listed(&fatal.map(|loss| &loss.node).collect::<Vec<_>>(), "or");
                 let reason = takeover.reason().unwrap_or_default();
                 format!("The cluster cannot lose {nodes}. For the {guests} of {node}: {reason}.")
             }
@@ -262,13 +269,13 @@ impl Failover {
     /// The answers that the commands are for: those for HA guests while one of them is `no`.
     fn advised(&self) -> impl Iterator<Item = &Takeover> {
         let for_ha = self.for_ha() == FailoverAnswer::No;
-        (self.nodes.iter()).map(move |loss| if for_ha { &loss.ha } else { &loss.all })
+        self.nodes.iter().map(move |loss| if for_ha { &loss.ha } else { &loss.all })
     }
 
     fn commands(&self) -> Vec<NextCommand> {
-        let opt_in = BTreeSet::from_iter(self.advised().flat_map(|takeover| &takeover.opt_in));
-        let smaller =
-            BTreeSet::from_iter(self.advised().flat_map(|takeover| &takeover.make_smaller));
+        let opt_in: BTreeSet<_> = self.advised().flat_map(|takeover| &takeover.opt_in).collect();
+        let smaller: BTreeSet<_> =
+            self.advised().flat_map(|takeover| &takeover.make_smaller).collect();
         let remains = self.advised().map(|takeover| takeover.still_lacks_mib).max();
         let scheduler = self.better_crs.as_ref().map(|crs| NextCommand {
             command: format!("pvesh set /cluster/options --crs {crs}"),
@@ -288,7 +295,7 @@ impl Failover {
         let steps = [("manage", opt_in, first), ("rightsize", smaller, second)];
         let steps = steps.into_iter().filter(|(_, guests, _)| !guests.is_empty());
         let command = |(name, guests, effect): (&str, BTreeSet<&VmId>, String)| {
-            let guests = Vec::from_iter(guests.into_iter().map(ToString::to_string));
+            let guests: Vec<_> = guests.into_iter().map(ToString::to_string).collect();
             NextCommand { command: format!("vm-autoscale {name} {}", guests.join(" ")), effect }
         };
         scheduler.into_iter().chain(steps.map(command)).collect()
@@ -305,8 +312,8 @@ impl Failover {
             (AgentObstacle::NoOffer, "the agent is older, or has just started"),
         ] {
             let losses =
-                (self.nodes.iter()).filter(|loss| loss.online && loss.agent == Some(obstacle));
-            let nodes = Vec::from_iter(losses.map(|loss| &loss.node));
+                self.nodes.iter().filter(|loss| loss.online && loss.agent == Some(obstacle));
+            let nodes: Vec<_> = losses.map(|loss| &loss.node).collect();
             if lacks_memory && !nodes.is_empty() {
                 let nodes = listed(&nodes, "and");
                 notes.push(format!("Guests on {nodes} count at their full size: {why}."));
@@ -330,7 +337,7 @@ impl Failover {
                 takeover.fails() || takeover.unknown && takeover.lacks_mib == Mib::ZERO
             })
             .filter_map(|takeover| takeover.obstacle.as_ref());
-        let remedies = BTreeSet::from_iter(obstacles.filter_map(FailoverObstacle::remedy));
+        let remedies: BTreeSet<_> = obstacles.filter_map(FailoverObstacle::remedy).collect();
         notes.extend(remedies.into_iter().map(str::to_owned));
         if self.rebalances && self.ha_guests > 0 {
             notes
@@ -355,7 +362,8 @@ fn rounded_up(lack: Mib) -> Mib {
 
 /// `101, 102`, or the first ones `and 5 more`.
 fn vmids(guests: &[VmId]) -> String {
-    let named = Vec::from_iter(guests.iter().take(NAMED_GUESTS).map(VmId::to_string)).join(", ");
+    let named =
+        guests.iter().take(NAMED_GUESTS).map(VmId::to_string).collect::<Vec<_>>().join(", ");
     match guests.len().saturating_sub(NAMED_GUESTS) {
         0 => named,
         more => format!("{named} and {more} more"),
@@ -364,7 +372,7 @@ fn vmids(guests: &[VmId]) -> String {
 
 /// `pve1`, `pve1 and pve2`, `pve1, pve2, pve3 and 5 more nodes`.
 fn listed(nodes: &[impl Display], conjunction: &str) -> String {
-    let mut names = Vec::from_iter(nodes.iter().map(ToString::to_string));
+    let mut names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     if names.len() > NAMED_NODES {
         names.truncate(NAMED_NODES - 1);
         names.push(format!("{} more nodes", nodes.len() - names.len()));

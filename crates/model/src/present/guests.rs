@@ -9,12 +9,12 @@ pub fn ranges(guests: &[VmId]) -> String {
         [first, .., last] => format!("{first}-{last}"),
         single => single.iter().map(VmId::to_string).collect(),
     });
-    Vec::from_iter(runs).join(" ")
+    runs.collect::<Vec<_>>().join(" ")
 }
 
 /// A shell line that runs `command` once for each of `vms`.
 pub fn command_for_each(command: &str, vms: &[VmId]) -> String {
-    let all = Vec::from_iter(vms.iter().map(VmId::to_string)).join(" ");
+    let all = vms.iter().map(VmId::to_string).collect::<Vec<_>>().join(" ");
     match vms {
         [vm] => format!("{command} {vm}"),
         _ => format!("for vm in {all}; do {command} $vm; done"),

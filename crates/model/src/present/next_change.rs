@@ -18,7 +18,8 @@ pub fn sufficient_sizes(
     upper: Option<Amount>,
     first_step: bool,
 ) -> Option<String> {
-    let (guest, lower) = (kind.noun(), lower?);
+    let guest = kind.noun();
+    let lower = lower?;
     Some(match upper {
         Some(upper) => {
             format!("at least {lower} for the last 10 minutes, {upper} for the last 24 hours")

@@ -103,10 +103,10 @@ const SHARE_SETTINGS: &str = "move `select` and `vms` from /etc/vm-autoscale/con
 /// The managed `guests` that the agents of other `nodes` would not manage.
 pub fn selected_only_here(guests: &[VmId], nodes: &BTreeSet<NodeName>) -> String {
     const NAMED: usize = 5;
-    let mut names = Vec::from_iter(guests.iter().take(NAMED).map(ToString::to_string));
+    let mut names: Vec<_> = guests.iter().take(NAMED).map(ToString::to_string).collect();
     names.extend((guests.len() > NAMED).then(|| format!("and {} more", guests.len() - NAMED)));
     let guest = if guests.len() == 1 { "guest" } else { "guests" };
-    let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string));
+    let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     format!(
         "a migration or a failover to {} would end the scaling of {guest} {}, because the `select` of this node does not apply there; {SHARE_SETTINGS}",
         nodes.join(" or "),
@@ -187,7 +187,8 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
     } else {
         "may need"
     };
-    let (guest, reason) = (kind.noun(), reason.sentence(kind, None));
+    let guest = kind.noun();
+    let reason = reason.sentence(kind, None);
     Some(format!(
         "the agent set the {guest}'s {resource} below its configured size; the {guest} {need} more than {has}, but does not grow ({reason}); {remedy}"
     ))
@@ -195,7 +196,8 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
 
 /// The problem of a guest that is starved of a resource below its maximum. `assessed` is the guest in the report.
 pub fn starved_below_maximum(verdict: &Verdict, assessed: Option<&GuestNeed>) -> String {
-    let (resource, reason) = (verdict.resource, &verdict.reason);
+    let resource = verdict.resource;
+    let reason = &verdict.reason;
     let way = verdict.way_to_grow(assessed);
     format!("is starved: it uses all of its {resource}, but {reason}; {way}")
 }
@@ -236,7 +238,7 @@ impl Verdict {
                 Some(maximum) => size.value() > maximum,
                 None => need.is_some() || matches!(self.reason, Reason::AtMax { .. }),
             };
-            GrowthStep::Range(Vec::from_iter(maximum.filter(is_higher)))
+            GrowthStep::Range(maximum.filter(is_higher).into_iter().collect())
         });
         let step = growth_step(kind, self.vm, &step);
         let cache = if need.is_some_and(|need| need.may_be_cache) {
@@ -275,7 +277,8 @@ impl GuestNeed {
     /// The problem of a guest that is starved within a month after `rightsize` has reduced it; `None` if it is not.
     pub fn rightsize_problem(&self, now: Moment) -> Option<String> {
         let (resource, cut) = *self.starved_after_rightsize(now).first()?;
-        let (guest, vm) = (self.kind.noun(), self.vmid);
+        let guest = self.kind.noun();
+        let vm = self.vmid;
         let [from, to] = [cut.from, cut.to].map(|size| resource.amount(size));
         let what = if cut.pending {
             format!(

@@ -72,7 +72,8 @@ impl ScalingRange {
             ),
             Hindrance::NodeLacksMemory { most, obstacle } => {
                 let most = resource.amount(*most);
-                let (cause, step) = (obstacle.cause(), obstacle.step());
+                let cause = obstacle.cause();
+                let step = obstacle.step();
                 format!(
                     "{resource} can count on {most} of the {max} that you allow, because {cause}. To get more, {step}."
                 )
@@ -104,7 +105,10 @@ impl ScalingRange {
                 | Reason::NoMethod { .. }
                 | Reason::Fixed { why: FixedBy::OneCore }
         );
-        let first = match self.hindrance.as_ref().filter(|_| is_stuck)? {
+        if !is_stuck {
+            return None;
+        }
+        let first = match self.hindrance.as_ref()? {
             Hindrance::UnusedVirtioMem { .. } => {
                 return Some("the guest uses its virtio-mem device".to_owned());
             }
@@ -230,14 +234,15 @@ pub fn overridden_by_manage(vm: VmId, limits: AdminLimits, overridden: AdminLimi
     format!(
         "has limits from `manage` ({limits}), which override {overridden} in the configuration. Run `vm-autoscale manage {vm}{}` \
          to let the configuration apply.",
-        String::from_iter(flags.into_iter().flatten())
+        flags.into_iter().flatten().collect::<String>()
     )
 }
 
 impl AmbiguousLimit {
     /// The doubt about this limit of `resource`, with its remedies.
     pub fn sentence(self, resource: Resource) -> String {
-        let (key, number) = (resource.key(), self.number);
+        let key = resource.key();
+        let number = self.number;
         let end = if self.is_max { "max" } else { "min" };
         let size = match resource {
             Resource::Cpu => "a number of cores that the guest can have".to_owned(),

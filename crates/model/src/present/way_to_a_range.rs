@@ -21,7 +21,7 @@ pub fn range_section(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
     let limit = |maximum: &Amount| {
         format!("{}: {{max: {}}}", maximum.resource().key(), as_written(*maximum))
     };
-    let keys = Vec::from_iter(prepare.into_iter().chain(maximums.iter().map(limit)));
+    let keys: Vec<_> = prepare.into_iter().chain(maximums.iter().map(limit)).collect();
     format!("vms: {{{vm}: {{{}}}}}", keys.join(", "))
 }
 

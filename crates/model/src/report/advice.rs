@@ -76,11 +76,13 @@ impl ConfiguredOptions {
         let earlier = |resource| Some(done?.resource(resource)?.from);
         let memory = earlier(Resource::Memory).map(Mib::from_f64);
         if let Some(memory) = memory.filter(|memory| *memory > self.most_memory()) {
-            (self.memory, self.balloon) = (memory, None);
+            self.memory = memory;
+            self.balloon = None;
         }
         let cores = earlier(Resource::Cpu).map(Cores::from_f64);
         if let Some(cores) = cores.filter(|cores| Some(*cores) > self.cpu_size()) {
-            (self.vcpus, self.cores) = (Some(cores.ceil()), Some(cores.ceil()));
+            self.vcpus = Some(cores.ceil());
+            self.cores = Some(cores.ceil());
         }
         self
     }
@@ -103,7 +105,7 @@ impl ResourceNeed {
 
     /// `size` for a screen, which shows the configured size without its overhead.
     pub fn shown(&self, size: f64) -> f64 {
-        let overhead = self.overhead.filter(|_| Some(size) == self.configured);
+        let overhead = if Some(size) == self.configured { self.overhead } else { None };
         size - overhead.unwrap_or(0.0)
     }
 }
@@ -113,7 +115,8 @@ impl GuestNeed {
     /// waits for a power cycle also counts if the guest would be starved after it.
     pub fn starved_after_rightsize(&self, now: Moment) -> Vec<(Resource, Resized)> {
         let reversed = |resource| {
-            let (done, need) = (self.rightsized?, self.resource(resource));
+            let done = self.rightsized?;
+            let need = self.resource(resource);
             let cut = done.resource(resource).filter(|it| it.to < it.from)?;
             let is_outgrown = need.peak.is_some_and(|peak| is_full(resource, peak, cut.to))
                 || need.pressure_events.iter().any(|pressure_event| pressure_event.size >= cut.to);
@@ -136,9 +139,9 @@ impl GuestNeed {
             // In a container, the flag also lets `cores` follow the maximum.
             let is_needed = need.grow_to > need.maximum
                 || (self.kind, resource) == (GuestKind::Lxc, Resource::Cpu);
-            need.grow_to.filter(|_| is_needed).map(|size| resource.amount(size))
+            if is_needed { need.grow_to.map(|size| resource.amount(size)) } else { None }
         };
-        let maximums = Vec::from_iter(Resource::ALL.into_iter().filter_map(higher));
+        let maximums: Vec<_> = Resource::ALL.into_iter().filter_map(higher).collect();
         let mut wanting =
             [&self.cpu, &self.memory].into_iter().filter(|need| need.grow_to.is_some());
         if maximums.is_empty() && wanting.all(|need| need.ceiling_is_pending) {

@@ -118,9 +118,8 @@ impl Reason {
 impl Verdict {
     /// The pressure events that the managed guest `vm` shows at this decision.
     pub fn pressure_events(&self, vm: &VmView) -> Vec<PressureKind> {
-        let (need, Some(has)) = (self.need.get(), self.allocation.get()) else {
-            return Vec::new();
-        };
+        let need = self.need.get();
+        let Some(has) = self.allocation.get() else { return Vec::new() };
         let mut pressure_events = match (has, vm.memory.need.value()) {
             (Amount::Memory(has), Some(need)) => need.pressure_events(has, vm.memory.cache_misses),
             _ => Vec::new(),

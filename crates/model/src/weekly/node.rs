@@ -75,7 +75,7 @@ impl NodeWeek {
             let starved = of.starved.iter();
             let starved = starved.map(|it| (it.guest.vmid, it.until.is_some(), it.next.clone()));
             let counts = (of.guests, of.memory.guests, of.scale_ups.count);
-            (counts, Vec::from_iter(starved), of.more_starved.clone())
+            (counts, starved.collect::<Vec<_>>(), of.more_starved.clone())
         };
         outline(self) != outline(earlier)
     }
@@ -130,7 +130,7 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
     let is_starved = |resource: &Resource| {
         guest.resource(*resource).is_starved() || pressure_events(*resource).next().is_some()
     };
-    let resources = Vec::from_iter(Resource::ALL.into_iter().filter(is_starved));
+    let resources: Vec<_> = Resource::ALL.into_iter().filter(is_starved).collect();
     if resources.is_empty() {
         return None;
     }
@@ -147,7 +147,7 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
         guest: named(guest),
         resources,
         pressure_event: all().map(|pressure_event| pressure_event.kind).min(),
-        until: all().map(|pressure_event| pressure_event.last).max().filter(|_| !lasts),
+        until: if !lasts { all().map(|pressure_event| pressure_event.last).max() } else { None },
         next,
     })
 }
@@ -178,9 +178,8 @@ fn spare(guest: &GuestNeed) -> SpareMemory {
 fn scale_ups<'a>(events: impl Iterator<Item = &'a Event>) -> ScaleUps {
     let mut guests = BTreeMap::new();
     for event in events.filter(|event| has_served(&event.kind)) {
-        let (Some(vm), EventKind::Changed(done)) = (&event.vm, &event.kind) else {
-            continue;
-        };
+        let Some(vm) = &event.vm else { continue };
+        let EventKind::Changed(done) = &event.kind else { continue };
         let grown = guests.entry(vm.id).or_insert_with(|| GrownGuest {
             guest: WeekGuest {
                 vmid: vm.id,

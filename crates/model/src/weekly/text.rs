@@ -119,7 +119,7 @@ impl Week {
     pub fn brief(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if !self.missing.is_empty() {
-            let nodes = Vec::from_iter(self.missing.iter().map(|it| it.node.as_str()));
+            let nodes: Vec<_> = self.missing.iter().map(|it| it.node.as_str()).collect();
             lines.push(format!("No data from {}.", nodes.join(", ")));
         }
         let named = self.newly_starved.iter().take(MOST_ON_A_PHONE);
@@ -134,7 +134,8 @@ impl Week {
             lines.push(format!("{others} {which} starved: {}", self.command("report")));
         }
         if self.memory.guests > 0 {
-            let (lead, command) = (self.memory_lead(), self.command("rightsize --all"));
+            let lead = self.memory_lead();
+            let command = self.command("rightsize --all");
             lines.push(format!("{}: {command}", lead.trim_end_matches('.')));
         }
         if let Some(grown) = self.scale_ups.most.first() {
@@ -210,8 +211,8 @@ impl Week {
             ("Still starved", &self.still_starved),
         ];
         let lists = lists.into_iter().filter(|(_, guests)| !guests.is_empty());
-        let notes =
-            Vec::from_iter(lists.map(|(what, guests)| format!("{what}: {}.", numbers(guests))));
+        let notes: Vec<_> =
+            lists.map(|(what, guests)| format!("{what}: {}.", numbers(guests))).collect();
         WeekSection {
             title: "Starved guests",
             needs_attention: self.new_count() + self.still_starved.len() > 0,
@@ -221,15 +222,15 @@ impl Week {
                 count => format!("{count} guests are newly starved."),
             },
             rows: self.newly_starved.iter().map(row).collect(),
-            commands: Vec::from_iter((!notes.is_empty()).then(|| self.command("report"))),
+            commands: (!notes.is_empty()).then(|| self.command("report")).into_iter().collect(),
             notes,
         }
     }
 
     fn memory_lead(&self) -> String {
         let memory = &self.memory;
-        let (guests, excess) =
-            (counted(memory.guests, "oversized guest"), rounded(memory.excess_mib));
+        let guests = counted(memory.guests, "oversized guest");
+        let excess = rounded(memory.excess_mib);
         match memory.freed_mib {
             _ if memory.guests == 0 => "No smaller size is recommended.".to_owned(),
             Mib::ZERO => format!(
@@ -265,8 +266,8 @@ impl Week {
             needs_attention: false,
             lead: self.memory_lead(),
             rows: memory.largest.iter().map(row).collect(),
-            notes: Vec::from_iter(unlisted.into_iter().chain(provisional)),
-            commands: Vec::from_iter(command),
+            notes: unlisted.into_iter().chain(provisional).collect(),
+            commands: command.into_iter().collect(),
         }
     }
 
@@ -283,7 +284,7 @@ impl Week {
 
     fn scale_up_section(&self) -> WeekSection {
         let row = |grown: &GrownGuest| {
-            let sizes = Vec::from_iter(grown.up_to.iter().map(ToString::to_string));
+            let sizes: Vec<_> = grown.up_to.iter().map(ToString::to_string).collect();
             let count = counted(grown.count, "scale-up");
             WeekRow {
                 name: self.name(&grown.guest),
@@ -295,12 +296,14 @@ impl Week {
             title: "Scale-ups",
             lead: self.scale_up_lead(),
             rows: self.scale_ups.most.iter().map(row).collect(),
-            notes: Vec::from_iter(unlisted(
+            notes: unlisted(
                 self.scale_ups.most.len(),
                 self.scale_ups.vmids.len(),
                 "grew most often",
-            )),
-            commands: Vec::from_iter(self.scale_ups.most.first().map(history)),
+            )
+            .into_iter()
+            .collect(),
+            commands: self.scale_ups.most.first().map(history).into_iter().collect(),
             ..WeekSection::default()
         }
     }
@@ -323,7 +326,9 @@ impl Week {
             },
             command: None,
         };
-        let tight = (failover.nodes.iter())
+        let tight = failover
+            .nodes
+            .iter()
             .filter(|loss| loss.ha.answer.max(loss.all.answer) != FailoverAnswer::Yes);
         let effects = failover.next.iter().map(|next| WeekRow {
             name: String::new(),
@@ -343,7 +348,7 @@ impl Week {
 impl StarvedGuest {
     /// `starved of CPU and memory`
     fn lack(&self) -> String {
-        let resources = Vec::from_iter(self.resources.iter().map(ToString::to_string));
+        let resources: Vec<_> = self.resources.iter().map(ToString::to_string).collect();
         format!("starved of {}", resources.join(" and "))
     }
 }
@@ -385,7 +390,7 @@ fn rounded(sum: Mib) -> String {
 
 /// `101, 102 and 30 more`
 fn numbers(guests: &[VmId]) -> String {
-    let named = Vec::from_iter(guests.iter().take(MOST_NUMBERS).map(ToString::to_string));
+    let named: Vec<_> = guests.iter().take(MOST_NUMBERS).map(ToString::to_string).collect();
     match guests.len() - named.len() {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),

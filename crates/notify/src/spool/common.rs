@@ -46,7 +46,8 @@ pub(crate) fn convert(dir: &Path) {
     }
     if parsed.iter().any(Option::is_none) {
         let copy = path.with_added_extension("damaged");
-        let (name, kept) = (path.display(), copy.display());
+        let name = path.display();
+        let kept = copy.display();
         match fs::copy(&path, &copy) {
             Ok(_) => tracing::warn!(
                 "{name} is damaged and was copied to {kept}; its readable notifications are sent"

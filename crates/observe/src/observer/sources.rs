@@ -47,7 +47,8 @@ impl Observer {
         if containers.is_empty() {
             return;
         }
-        let (layout, node) = (Arc::clone(&self.layout), self.node.clone());
+        let layout = Arc::clone(&self.layout);
+        let node = self.node.clone();
         let host = HostSize::new(host, self.host.logical_cpus(), self.alarm());
         let read = move |vm, watched: &mut WatchedContainer, config: Arc<VmConfig>| {
             let report = watched.report(&layout, point, (vm, &node), config, &host);
@@ -152,7 +153,8 @@ impl Observer {
         let others = self.listed.iter();
         let others = others.filter(|(vm, listed)| listed.owner == self.node && !is_decided(vm));
         let others: Vec<(VmId, GuestEntry)> = others.map(|(vm, l)| (*vm, l.clone())).collect();
-        let (layout, at) = (Arc::clone(&self.layout), self.clock.elapsed());
+        let layout = Arc::clone(&self.layout);
+        let at = self.clock.elapsed();
         let read = move |vm, guest: &mut OtherGuest, listed: GuestEntry| {
             guest.read_resources(&layout, vm, &listed, at, depth)
         };
@@ -249,8 +251,10 @@ impl Observer {
         &mut self,
         settings: &Settings,
     ) -> (Reading<bool>, Reading<Vec<OtherNode>>) {
-        let (needed, selector) = (needed(settings), Selector::of(settings));
-        let (node, read_sizes) = (self.node.clone(), self.read_sizes);
+        let needed = needed(settings);
+        let selector = Selector::of(settings);
+        let node = self.node.clone();
+        let read_sizes = self.read_sizes;
         let read = move |files: &mut Files| {
             let listing = files.read_listing(needed);
             files.add_sizes(listing, (&node, &selector), read_sizes)

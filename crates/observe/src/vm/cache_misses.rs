@@ -64,9 +64,8 @@ impl CacheMisses {
 
     /// Adds the answers that QEMU gave at `now`.
     pub(crate) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
-        let (Ok(Some(size)), Ok(Some(stats))) = (answers.allocated(), &answers.guest_stats) else {
-            return;
-        };
+        let Ok(Some(size)) = answers.allocated() else { return };
+        let Ok(Some(stats)) = &answers.guest_stats else { return };
         let is_windows = system == GuestSystem::Windows;
         let had = self.size.unwrap_or(size);
         let unfilled = (self.unfilled + size).saturating_sub(had);

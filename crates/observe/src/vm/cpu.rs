@@ -55,7 +55,7 @@ impl VmTracker {
         let qemu_threads = self.qemu_threads(time, share.used);
         // If the threads do not report their waiting time, the time in which at least one of them waited is used.
         let stalled = process.stalled;
-        let waiting = (share.waiting).or_else(|| self.stalled_fraction(time.at, stalled?));
+        let waiting = share.waiting.or_else(|| self.stalled_fraction(time.at, stalled?));
         if let Some(limit) = cpu.limit.get() {
             self.meter.under_limit(limit);
         }
@@ -125,9 +125,11 @@ impl VmTracker {
             });
         }
         shares.used = shares.busiest.map(|_| total.mul_f64(recent_part));
-        shares.waiting = waited
-            .filter(|_| shares.busiest.is_some())
-            .map(|waited| Cores::from_f64(waited.as_secs_f64() * recent_part / span));
+        shares.waiting = if shares.busiest.is_some() {
+            waited.map(|waited| Cores::from_f64(waited.as_secs_f64() * recent_part / span))
+        } else {
+            None
+        };
         shares
     }
 

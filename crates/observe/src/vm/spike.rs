@@ -81,7 +81,8 @@ impl Spikes {
         }
         if before.given != now.given {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
-            (self.new_peak, self.found) = (None, None);
+            self.new_peak = None;
+            self.found = None;
         } else if now.peak > before.peak && at <= then + LONGEST_INTERRUPTION {
             // Only a peak between two close readings counts: after a long interruption, the length of the peak is unknown.
             self.new_peak = Some((before.without_cache(now.peak), at));

@@ -53,7 +53,7 @@ fn memory(config: &VmConfig, size: Mib) -> Vec<Setting> {
         size
     };
     // Proxmox VE refuses a balloon above `memory`. One that pvestatd does not move is the size of the guest.
-    let balloon = config.balloon.filter(|_| config.has_balloon());
+    let balloon = if config.has_balloon() { config.balloon } else { None };
     let balloon = balloon
         .map(|least| if config.auto_ballooning().can_lower() { least.min(size) } else { size });
     let mut settings = vec![Setting::new("memory", memory.0)];

@@ -24,7 +24,7 @@ impl StartNodes {
         let known = others
             .iter()
             .filter_map(|(name, status)| Some((name.to_string(), status.as_ref()?.cpus)));
-        let cpus_elsewhere = BTreeMap::from_iter(known);
+        let cpus_elsewhere: BTreeMap<_, _> = known.collect();
         if !fails_over {
             others.clear();
         }

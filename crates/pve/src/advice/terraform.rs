@@ -28,7 +28,8 @@ pub fn lines(config: &VmConfig, notes: &str) -> TerraformLines {
 
 fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
     let VmConfig { cores, numa, .. } = config;
-    let (vcpus, memory) = (config.vcpus.unwrap_or(0), config.memory.0);
+    let vcpus = config.vcpus.unwrap_or(0);
+    let memory = config.memory.0;
     // Both providers remove the balloon device unless it has a size.
     let balloon = config.balloon.unwrap_or(config.memory).0;
     let hotplug = hotplug_words(&config.hotplug);

@@ -75,8 +75,9 @@ impl Methods {
 
     /// The most memory that the device lets a VM with `config` have.
     pub(super) fn most_by_virtio_mem(self, config: &VmConfig, places: &StartNodes) -> Option<Mib> {
-        let device = config.virtio_mem.filter(|_| conflict(config, places.here.limits).is_none());
-        (self.choose_virtio_mem(config))
+        let device =
+            if conflict(config, places.here.limits).is_none() { config.virtio_mem } else { None };
+        self.choose_virtio_mem(config)
             .then(|| config.memory + device.map_or(Mib::ZERO, |it| it.size))
     }
 }
@@ -104,7 +105,7 @@ impl Adviser<'_> {
         }
         if config != self.config {
             advice.virtio_mem = config.virtio_mem.map(DeviceChange::Set);
-            advice.plain_memory = plain.filter(|_| advice.virtio_mem.is_some());
+            advice.plain_memory = if advice.virtio_mem.is_some() { plain } else { None };
         }
         if advice.virtio_mem.is_some() {
             advice.resources.insert(Resource::Memory);
@@ -112,16 +113,18 @@ impl Adviser<'_> {
         }
         let reached = self.config.memory + self.config.configured_options().virtio_mem;
         if reached < wish.memory {
-            let why = cap
-                .filter(|_| reached >= most)
-                .unwrap_or_else(|| Conflict::AddressBits.to_string());
+            let why = match cap {
+                Some(cap) if reached >= most => cap,
+                _ => Conflict::AddressBits.to_string(),
+            };
             advice.refuse(Resource::Memory, &format!("memory above {reached}"), why);
         }
     }
 
     /// The reason why `auto` gives the VM no device for the wish, with a method that would work.
     fn obstacle_for_auto(&self, wish: TargetSize) -> Option<String> {
-        let (config, support) = (&self.config, self.places.virtio_mem);
+        let config = &self.config;
+        let support = self.places.virtio_mem;
         if wish.memory <= config.memory + config.configured_options().virtio_mem {
             return None;
         }
@@ -139,7 +142,10 @@ impl Adviser<'_> {
                 "only root@pam may add the virtio-mem device to args{other_method}"
             ));
         }
-        let doubt = Doubt::about(config).filter(|_| config.virtio_mem.is_none())?;
+        if config.virtio_mem.is_some() {
+            return None;
+        }
+        let doubt = Doubt::about(config)?;
         Some(format!("{doubt}; `memory.method: virtio-mem` adds the device anyway{other_method}"))
     }
 

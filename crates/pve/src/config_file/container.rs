@@ -80,7 +80,8 @@ impl VmConfig {
                 }
                 continue;
             };
-            let (key, text) = (key.trim_end(), text.trim());
+            let key = key.trim_end();
+            let text = text.trim();
             match section {
                 Section::Active if key.starts_with("lxc.cgroup") => {
                     // There can be many raw lines for devices and for I/O.

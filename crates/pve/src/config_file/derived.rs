@@ -53,7 +53,7 @@ impl VmConfig {
             vcpus: self.vcpus,
             cpulimit: self.cpulimit,
             memory: self.memory,
-            balloon: self.balloon.filter(|_| !is_container),
+            balloon: if !is_container { self.balloon } else { None },
             shares: self.shares,
             virtio_mem: self.virtio_mem.map_or(Mib::ZERO, |device| device.size),
             has_vcpu_slots: self.is_plugged_by_agent(),
@@ -292,7 +292,8 @@ impl VmConfig {
     /// The configuration of the guest at its next start, with the values of `[PENDING]` (QemuServer.pm:
     /// vmconfig_apply_pending). `text` is the content of the file, as in [`VmConfig::parse`].
     pub(super) fn at_next_start(text: &str) -> Self {
-        let (mut active, mut pending) = (Vec::new(), Vec::new());
+        let mut active = Vec::new();
+        let mut pending = Vec::new();
         let mut section = Section::Active;
         for line in text.lines() {
             match section {
@@ -356,7 +357,9 @@ impl VmConfig {
                 if section == Section::Other {
                     snapshots.push(String::new());
                 }
-            } else if let (Section::Other, Some(snapshot)) = (section, snapshots.last_mut()) {
+            } else if let Section::Other = section
+                && let Some(snapshot) = snapshots.last_mut()
+            {
                 *snapshot += line;
                 snapshot.push('\n');
             }

@@ -17,7 +17,8 @@ pub struct ConfigLines {
 
 impl ConfigLines {
     pub fn new(text: &str) -> Self {
-        let (mut lines, mut section) = (Self::default(), Section::Active);
+        let mut lines = Self::default();
+        let mut section = Section::Active;
         for line in text.split_terminator('\n') {
             if line.starts_with('[') {
                 section = header(line.trim_end());
@@ -39,7 +40,8 @@ impl ConfigLines {
 
     pub fn at_next_start(&self, option: &str) -> Option<&str> {
         let is_deleted = self.deleted().any(|name| name.trim_start_matches('!') == option);
-        value_in(&self.pending, option).or(value_in(&self.active, option).filter(|_| !is_deleted))
+        let active = if is_deleted { None } else { value_in(&self.active, option) };
+        value_in(&self.pending, option).or(active)
     }
 
     /// Whether `option` has more than one active line.
@@ -95,7 +97,7 @@ impl ConfigLines {
         deleted.extend((differs && value.is_none()).then_some(option));
         let deleted = (!deleted.is_empty()).then(|| deleted.join(","));
         set_in(&mut self.pending, "delete", deleted.as_deref());
-        set_in(&mut self.pending, option, value.filter(|_| differs));
+        set_in(&mut self.pending, option, if differs { value } else { None });
     }
 
     fn deleted(&self) -> impl Iterator<Item = &str> {

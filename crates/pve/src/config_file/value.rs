@@ -199,10 +199,10 @@ pub(super) fn well_formed_uuid(text: &str) -> Option<String> {
 /// The `uid` in `meta`: 20 characters of base 32. It is invalid if it is given twice (GuestIdentity.pm: parse_identity).
 pub(super) fn uid(text: &str) -> Option<String> {
     let mut uids = text.split(',').filter_map(|part| part.trim().strip_prefix("uid="));
-    let uid = uids.next().filter(|_| uids.next().is_none())?;
+    let uid = uids.next()?;
     let well_formed =
         uid.len() == 20 && uid.bytes().all(|b| matches!(b, b'a'..=b'z' | b'2'..=b'7'));
-    well_formed.then(|| uid.to_owned())
+    (well_formed && uids.next().is_none()).then(|| uid.to_owned())
 }
 
 /// The creation time in `meta`: `creation-qemu=10.2.2,ctime=1795499580` (QemuServer/MetaInfo.pm).

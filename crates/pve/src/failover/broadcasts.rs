@@ -53,7 +53,7 @@ impl Broadcasts {
     fn add(&mut self, line: &str) -> Option<()> {
         let (key, fields) = line.trim_end().split_once(':')?;
         let (family, name) = key.split_once('/')?;
-        let fields = Vec::from_iter(fields.split(':'));
+        let fields: Vec<_> = fields.split(':').collect();
         let number = |at: usize| fields.get(at)?.parse::<f64>().ok().filter(|it| it.is_finite());
         let memory = |at: usize| Some(Mib::from_bytes(number(at)? as u64));
         if let Some((node, status)) = crate::nodes::parse(line.trim_end()) {
@@ -73,8 +73,7 @@ impl Broadcasts {
             let status = GuestStatus {
                 runs: *fields.get(2)? != "stopped",
                 memory: memory(7).unwrap_or_default(),
-                occupied: (memory(15).filter(|it| *it > Mib::ZERO).or(memory(8)))
-                    .unwrap_or_default(),
+                occupied: memory(15).filter(|it| *it > Mib::ZERO).or(memory(8)).unwrap_or_default(),
             };
             self.guests.insert(name.parse().ok()?, status);
         }

@@ -93,7 +93,7 @@ impl HaSetup {
         // A rule for one guest of a bundle applies to all of it (Rules.pm: transform).
         let with_bundles = |guests: BTreeSet<VmId>| {
             let touched = bundles.iter().filter(|it| !it.is_disjoint(&guests));
-            BTreeSet::from_iter(touched.flatten().chain(&guests).copied())
+            touched.flatten().chain(&guests).copied().collect::<BTreeSet<_>>()
         };
         for rule in &rules {
             let all = with_bundles(rule.guests());
@@ -111,7 +111,8 @@ impl HaSetup {
                         own.is_strict = rule.is_set("strict");
                     }
                     ("node-affinity", _) => {
-                        (own.nodes, own.is_strict) = (rule.nodes(), rule.is_set("strict"));
+                        own.nodes = rule.nodes();
+                        own.is_strict = rule.is_set("strict");
                     }
                     ("resource-affinity", "positive") => own.together = &bundle() - &[*id].into(),
                     ("resource-affinity", "negative") => own.apart.extend(&all - &bundle()),

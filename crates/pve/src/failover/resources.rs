@@ -83,8 +83,9 @@ impl Resources {
         }
         for job in sections(&read("replication.cfg")?) {
             let guest = job.name.split('-').next().and_then(|it| it.parse().ok());
-            if let Some(guest) =
-                guest.filter(|_| !job.is_set("disable") && job.get("remove_job").is_empty())
+            if !job.is_set("disable")
+                && job.get("remove_job").is_empty()
+                && let Some(guest) = guest
             {
                 // After a recovery, the source becomes the target (ReplicationState.pm: job_status).
                 let ends = ["source", "target"].map(|key| job.get(key).parse::<NodeName>());
@@ -165,7 +166,7 @@ impl Resources {
         }
         let is_replicated =
             storage.can_replicate && property(disk, "replicate").is_none_or(is_true);
-        let replicas = self.replicas.get(&guest).filter(|_| is_replicated);
+        let replicas = if is_replicated { self.replicas.get(&guest) } else { None };
         Some(replicas.map(|it| it & &storage.nodes).unwrap_or_default())
     }
 

@@ -11,11 +11,12 @@ pub(super) struct Section<'a> {
 pub(super) fn sections(text: &str) -> Vec<Section<'_>> {
     let mut sections: Vec<Section<'_>> = Vec::new();
     for line in text.lines() {
-        let (is_option, line) = (line.starts_with([' ', '\t']), line.trim());
+        let is_option = line.starts_with([' ', '\t']);
+        let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        if let Some(section) = sections.last_mut().filter(|_| is_option) {
+        if is_option && let Some(section) = sections.last_mut() {
             // An option without a value is a flag that is set.
             let (key, value) = line.split_once([' ', '\t']).unwrap_or((line, "1"));
             section.options.push((key, value.trim()));

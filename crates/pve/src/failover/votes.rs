@@ -22,7 +22,7 @@ impl Votes {
     pub fn read(layout: &Layout, members: &Members) -> Result<Self, ReadError> {
         let text = super::read_optional(layout, "corosync.conf")?;
         let members = members.nodes.iter().map(|(name, it)| (name, it.online == 1));
-        Ok(Self::parse(&text, &Vec::from_iter(members)))
+        Ok(Self::parse(&text, &members.collect::<Vec<_>>()))
     }
 
     pub fn of(&self, node: &NodeName) -> u32 {
@@ -32,7 +32,8 @@ impl Votes {
     /// Each of the `members` comes with whether it is online.
     fn parse(text: &str, members: &[(&NodeName, bool)]) -> Self {
         let mut votes = Self { nodes: BTreeMap::new(), needed: 0, not_understood: Vec::new() };
-        let (mut open, mut values) = (Vec::new(), BTreeMap::new());
+        let mut open = Vec::new();
+        let mut values = BTreeMap::new();
         let mut online = BTreeMap::<u32, &NodeName>::new();
         let mut unknown_keys = Vec::new();
         for line in text.lines().map(str::trim).filter(|it| !it.starts_with('#')) {
@@ -56,8 +57,7 @@ impl Votes {
             }
         }
         let value = |section, key| values.get(&(Some(section), key)).copied();
-        let of_nodes =
-            (members.iter().map(|(node, _)| votes.of(node))).fold(0, u32::saturating_add);
+        let of_nodes = members.iter().map(|(node, _)| votes.of(node)).fold(0, u32::saturating_add);
         let of_device = match (value("device", "votes"), value("net", "algorithm")) {
             (Some(votes), _) => votes.parse().unwrap_or(0),
             (None, Some("lms")) => of_nodes.saturating_sub(1),
@@ -71,7 +71,10 @@ impl Votes {
             Some("highest") => online.values().next_back(),
             Some(ids) => ids.split(' ').find_map(|id| online.get(&id.parse().ok()?)),
         };
-        if let Some(node) = tie_breaker.filter(|_| breaks_ties && of_device == 0) {
+        if breaks_ties
+            && of_device == 0
+            && let Some(node) = tie_breaker
+        {
             votes.nodes.insert(node.to_string(), votes.of(node).saturating_add(1));
         }
         let is_two_node =

@@ -126,7 +126,7 @@ pub(super) async fn bring_online(
     }
     let is_wanted = |part: &&Part| !part.online && plugged.includes(part.number);
     let offline = parts.iter().filter(is_wanted).take(AT_ONCE);
-    let wanted = Vec::from_iter(offline.map(|part| json!({key: part.number, "online": true})));
+    let wanted: Vec<_> = offline.map(|part| json!({key: part.number, "online": true})).collect();
     if !wanted.is_empty() {
         // The vCPU threads and the balloon statistics show the effect, so the answer does not count.
         session.call::<IgnoredAny>(set, json!({list: wanted})).await?;

@@ -114,7 +114,8 @@ impl Session {
     /// there were any.
     pub(super) async fn collect_late_answers(&mut self) -> bool {
         self.deadline = Instant::now() + LISTEN;
-        let (mut has_read, mut number) = (false, None);
+        let mut has_read = false;
+        let mut number = None;
         while let Ok(line) = self.line().await {
             number = self.skip(&line, number);
             has_read = true;
@@ -233,7 +234,8 @@ impl Session {
 
     /// Skips the answers that earlier clients did not wait for, up to that of the synchronisation `number`.
     async fn synchronise(&mut self, number: u64) -> Result<(), GuestAgentError> {
-        let (mut last, mut refusal) = (None, None::<Refusal>);
+        let mut last = None;
+        let mut refusal = None::<Refusal>;
         while last != Some(number) {
             let line = self.line().await.map_err(|why| match (why, refusal.take()) {
                 (Silent, Some(refusal)) => Failed(SYNC, sanitize(&refusal.desc, 120)),

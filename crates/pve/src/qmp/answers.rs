@@ -132,10 +132,12 @@ impl Answers {
     /// The sizes, if the guest runs, has plugged what was requested, and leaves the balloon out of its total.
     pub fn at_rest(&self) -> Option<AtRest> {
         let total = self.guest_stats.as_ref().ok()?.as_ref()?.total?;
-        let (balloon, memory) = ((*self.balloon.as_ref().ok()?)?, *self.memory.as_ref().ok()?);
+        let balloon = (*self.balloon.as_ref().ok()?)?;
+        let memory = *self.memory.as_ref().ok()?;
         let is_at_rest = self.status.as_ref().ok()?.running
             && total <= balloon.actual + memory.growth() + memory.rest()
-            && (memory.virtio_mem)
+            && memory
+                .virtio_mem
                 .is_none_or(|it| it.requested == it.growth() || it.rest() > Mib::ZERO);
         is_at_rest.then_some(AtRest { total, balloon, memory })
     }
@@ -168,7 +170,7 @@ impl Answers {
 
     /// The error that counts as a failure of the monitor: a cut-off before the memory was read, or unknown disk reads.
     pub fn failure(&self) -> Option<&String> {
-        let late = self.memory.as_ref().err().filter(|_| self.is_memory_cut_off());
+        let late = if self.is_memory_cut_off() { self.memory.as_ref().err() } else { None };
         late.or_else(|| self.disk_reads.as_ref()?.as_ref().err())
     }
 }

@@ -84,12 +84,14 @@ pub(super) struct Session {
 impl Drop for Session {
     fn drop(&mut self) {
         if self.is_answer_due
-            && let (Some(mut stream), Ok(runtime)) = (self.stream.take(), Handle::try_current())
+            && let Some(mut stream) = self.stream.take()
+            && let Ok(runtime) = Handle::try_current()
         {
-            let (id, waiting) = (self.next_id.to_string(), WAITING.subscribe());
+            let id = self.next_id.to_string();
+            let waiting = WAITING.subscribe();
             runtime.spawn(async move {
                 let answer = async {
-                    while (read_line(&mut stream).await).is_ok_and(|line| !line.settles(&id)) {}
+                    while read_line(&mut stream).await.is_ok_and(|line| !line.settles(&id)) {}
                 };
                 let _ = timeout(ANSWER_LOST_AFTER, answer).await;
                 drop(waiting);

@@ -90,11 +90,9 @@ impl GuestStats {
     /// Whether these are the statistics of Linux. Windows sends the same fields, but its available memory is always the free
     /// memory plus half of the cache (virtio-win: Balloon/app/memstat.cpp).
     pub fn are_from_linux(&self) -> bool {
-        let (Some(available), Some(free), Some(cache)) =
-            (self.available, self.free, self.disk_caches)
-        else {
-            return false;
-        };
+        let Some(available) = self.available else { return false };
+        let Some(free) = self.free else { return false };
+        let Some(cache) = self.disk_caches else { return false };
         available.0.abs_diff(free.0 + cache.0 / 2) > 1
     }
 }

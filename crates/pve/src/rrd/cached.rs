@@ -78,7 +78,8 @@ impl Connection {
             (format!("pve2-vm/{vm}"), ARCHIVES_8),
             (format!("pve-vm-9.0/{vm}"), ARCHIVES_9),
         ];
-        let (mut all, mut refusal) = (None, String::new());
+        let mut all = None;
+        let mut refusal = String::new();
         for (file, archives) in files {
             let mut own = None;
             for age in archives {

@@ -24,7 +24,9 @@ pub fn destroyed_guests(layout: &Layout) -> BTreeMap<VmId, Moment> {
 /// A line is `UPID:node:pid:pstart:start:type:id:user: end status`, with hexadecimal times.
 fn destruction(line: &str) -> Option<(VmId, Moment)> {
     let mut words = line.split(' ');
-    let (upid, end, status) = (words.next()?, words.next()?, words.next()?);
+    let upid = words.next()?;
+    let end = words.next()?;
+    let status = words.next()?;
     let mut fields = upid.split(':').skip(5);
     let is_done =
         matches!((fields.next()?, status), ("qmdestroy" | "vzdestroy", "OK" | "WARNINGS:"));

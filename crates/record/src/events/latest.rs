@@ -63,7 +63,7 @@ pub fn latest(
     mut take: impl FnMut(&EventKind) -> bool,
 ) -> io::Result<Vec<Event>> {
     // Every event of the VM has this text. The search for it is faster than JSON.
-    let text = (search.vm).map_or(String::new(), |vm| format!("\"vm\":{{\"id\":{vm},"));
+    let text = search.vm.map_or(String::new(), |vm| format!("\"vm\":{{\"id\":{vm},"));
     let mut found = Vec::new();
     for path in [current_file(directory), rotated_file(directory)] {
         if found.len() >= search.last {

@@ -46,7 +46,8 @@ impl Journald {
             debug: Priority::Debug,
             ..PriorityMappings::new()
         };
-        let layer = (tracing_journald::Layer::new().ok()?)
+        let layer = tracing_journald::Layer::new()
+            .ok()?
             .with_field_prefix(None)
             .with_syslog_identifier("vm-autoscale".to_owned())
             .with_priority_mappings(priorities);
@@ -96,9 +97,8 @@ impl Entry {
 
     /// Calls `take` with an event that equals the copied one.
     fn replay(&self, take: impl FnOnce(&Event<'_>)) {
-        let values: Vec<Option<&dyn Value>> = (self.values.iter())
-            .map(|value| value.as_ref().map(|text| text as &dyn Value))
-            .collect();
+        let values: Vec<Option<&dyn Value>> =
+            self.values.iter().map(|value| value.as_ref().map(|text| text as &dyn Value)).collect();
         let values = self.metadata.fields().value_set_all(&values);
         take(&Event::new(self.metadata, &values));
     }

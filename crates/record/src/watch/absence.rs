@@ -23,7 +23,10 @@ pub(super) fn absence(
     plan: &Plan,
 ) -> Absence {
     let is_judged = !matches!(problem, Problem::Killed(_) | Problem::Rightsized(_));
-    let Some(vm) = vm.filter(|_| is_judged) else {
+    if !is_judged {
+        return Absence::Solved;
+    }
+    let Some(vm) = vm else {
         return Absence::Solved;
     };
     if matches!(problem, Problem::NextStart(_) | Problem::NotSelected(_)) {

@@ -60,7 +60,8 @@ impl EarlierProblems {
         snapshot: &Snapshot,
         plan: &Plan,
     ) -> Vec<(Option<VmRef>, EventKind)> {
-        let (started, mut events) = (*self.started.get_or_insert(snapshot.at), Vec::new());
+        let started = *self.started.get_or_insert(snapshot.at);
+        let mut events = Vec::new();
         if self.open.is_empty() || snapshot.at.since(started) < FOUND_WITHIN {
             return events;
         }

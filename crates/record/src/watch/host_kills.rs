@@ -64,7 +64,7 @@ impl HostKills {
             running.get(*vm).is_none_or(is_restarted)
         };
         let stopped = self.running.iter().filter(has_stopped);
-        let stopped = Vec::from_iter(stopped.filter_map(|(vm, _)| guest(*vm)));
+        let stopped: Vec<_> = stopped.filter_map(|(vm, _)| guest(*vm)).collect();
         self.recent.retain(|vm, kill| match vm {
             Some(vm) if !running.contains_key(vm) && !kill.is_in_container() => {
                 now.since(kill.at) < SHOWN_STOPPED
@@ -85,16 +85,15 @@ impl HostKills {
             return Vec::new();
         };
 
-        let victims = Vec::from_iter(earlier.into_iter().chain(stopped));
-        let (is_certain, left) =
-            (victims.len() as u64 <= kills, kills.saturating_sub(victims.len() as u64));
+        let victims: Vec<_> = earlier.into_iter().chain(stopped).collect();
+        let is_certain = victims.len() as u64 <= kills;
+        let left = kills.saturating_sub(victims.len() as u64);
         let is_overdue = now.since(at).max(at.since(now)) >= STOPS_WITHIN;
         self.unexplained = (left > 0 && !is_overdue).then_some((left, at));
-        let mut found = Vec::from_iter(victims.into_iter().map(|vm| Kill {
-            why: present::killed_vm(&vm.name, at, is_certain),
-            vm: Some(vm),
-            at,
-        }));
+        let mut found: Vec<_> = victims
+            .into_iter()
+            .map(|vm| Kill { why: present::killed_vm(&vm.name, at, is_certain), vm: Some(vm), at })
+            .collect();
         found.extend((left > 0 && is_overdue).then(|| Kill {
             vm: None,
             why: present::killed_process(at),

@@ -83,7 +83,10 @@ impl Shortages {
 
     /// Makes the `event` of a lasting problem the warning of its episode. Returns false if that has one already.
     pub(super) fn admits(&mut self, vm: Option<&VmRef>, event: &EventKind, now: Moment) -> bool {
-        let Some(vm) = vm.filter(|_| is_warning(event)) else {
+        if !is_warning(event) {
+            return true;
+        }
+        let Some(vm) = vm else {
             return true;
         };
         let is_new = self.episode(vm.id, now).is_none();

@@ -355,7 +355,7 @@ impl<'a> Terms<'a> {
         let takes_part = |vm: &&VmView| {
             let size = vm.configured_options.most_memory();
             let is_reduced =
-                (vm.memory.balloon.actual.get()).is_some_and(|has| has + BALLOON_STEP <= size);
+                vm.memory.balloon.actual.get().is_some_and(|has| has + BALLOON_STEP <= size);
             is_taken_over(vm) && (is_reduced || spare < Size::ZERO)
         };
         let parts = running(self.snapshot).filter(takes_part).count().max(1);
