@@ -17,7 +17,6 @@ pub mod cli;
 mod commands;
 pub mod daemon;
 mod diagnose;
-mod failover;
 #[cfg(test)]
 mod fixture;
 mod self_test;

@@ -10,8 +10,8 @@ use super::{CommandResult, Exit, agent, show};
 use crate::diagnose::inactivity_reason;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::sufficient_sizes;
 use vm_autoscale_model::{ChangeResult, Outcome, VmId};
+use vm_autoscale_present::sufficient_sizes;
 use vm_autoscale_record::{Recommendation, VmState};
 
 #[derive(Debug, clap::Args)]

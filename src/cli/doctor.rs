@@ -9,12 +9,11 @@ use super::status::read_state;
 use super::{CommandResult, block_on, print_stderr, rights, show, words};
 use crate::diagnose::{DoctorReport, Gain, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::{
-    command_for_each, counted, how_to_begin, power_cycle_step, shared_texts,
-};
 use vm_autoscale_model::{
     Amount, Capability, Finding, GuestKind, Hindrance, Method, NodeName, Subject, Viewer, VmId,
 };
+use vm_autoscale_model::{counted, how_to_begin};
+use vm_autoscale_present::{command_for_each, power_cycle_step, shared_texts};
 
 /// The largest number of guests whose methods are listed. More of them would bury the findings.
 const IN_DETAIL: usize = 4;

@@ -8,10 +8,11 @@ use super::{block_on, print_stderr, sleep};
 use vm_autoscale_history::Guest;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{hanging_read, pools, watch_reads};
-use vm_autoscale_model::present::unknown_guest;
 use vm_autoscale_model::{GuestKind, VmId};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_present::unknown_guest;
 use vm_autoscale_pve::probe::answers_within;
-use vm_autoscale_pve::{VmConfig, VmList, node_name, pmxcfs};
+use vm_autoscale_pve::{VmList, node_name, pmxcfs};
 
 /// The time limit for reading. A busy pmxcfs needs milliseconds.
 const WITHIN: Duration = Duration::from_secs(3);

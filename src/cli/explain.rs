@@ -13,14 +13,15 @@ use crate::diagnose::inactivity_reason;
 use vm_autoscale_cluster::{LastChange, Mounted, OwnedConfig, VmFacts};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::{
-    adaptive_rule, cache_rule, quorum_problem, resting_rule, span, sufficient_sizes,
-};
+use vm_autoscale_model::span;
 use vm_autoscale_model::{
     Actor, Amount, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem, Reading, VmId,
     sanitize,
 };
 use vm_autoscale_observe::AUTO_BALLOONING;
+use vm_autoscale_present::{
+    adaptive_rule, cache_rule, quorum_problem, resting_rule, sufficient_sizes,
+};
 use vm_autoscale_record::{ResourceState, State, VmState, events};
 
 /// The columns and lines of a small terminal, without the line of the prompt.

@@ -5,7 +5,7 @@
 use clap::{Arg, Command};
 
 use super::table::wrapped;
-use vm_autoscale_model::present::CONFIG_FILE;
+use vm_autoscale_model::CONFIG_FILE;
 
 /// The headings of the help with their commands. A command that only a service or a package's script runs is in no group.
 const GROUPS: [(&str, &[&str]); 2] = [

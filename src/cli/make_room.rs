@@ -13,7 +13,7 @@ use vm_autoscale_api::MemoryHeld;
 use vm_autoscale_config::Scalar;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::span;
 use vm_autoscale_model::{Mib, VmId};
 use vm_autoscale_record::State;
 

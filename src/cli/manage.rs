@@ -22,12 +22,13 @@ use vm_autoscale_api::text::managed;
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_config::WrittenLimit;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::how_to_begin;
+use vm_autoscale_model::how_to_begin;
 use vm_autoscale_model::{
     AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Hindrance, Mib, RequestedLimits,
     Resource, VmId,
 };
-use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::{VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]

@@ -26,9 +26,10 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::file::{LIST_MAX, read_text_up_to};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{NodeName, Power, VmId};
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::nodes::guest_power;
 use vm_autoscale_pve::ssh::{self, NoAnswer, Progress, RemoteOutput, Request};
-use vm_autoscale_pve::{Members, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{Members, VmList, pmxcfs};
 use words::{is_given, options};
 
 pub(super) use answers::{ByNode, FromNodes};

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use vm_autoscale_model::present::counted;
+use vm_autoscale_model::counted;
 
 /// A shorter run shows no progress.
 const SHORT: Duration = Duration::from_secs(1);

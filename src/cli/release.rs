@@ -29,7 +29,7 @@ use vm_autoscale_api::text::released;
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
 use vm_autoscale_host::khugepaged;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::counted;
+use vm_autoscale_model::counted;
 use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::logging;
 

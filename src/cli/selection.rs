@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use super::{Failure, etc_pve, other_nodes, read_active_settings};
 use vm_autoscale_config::{Scalar, Tag};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::unknown_guest;
 use vm_autoscale_model::{GuestKind, NodeName, VmId, VmPattern};
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, node_name, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_present::unknown_guest;
+use vm_autoscale_pve::{Datacenter, VmList, node_name, pmxcfs};
 use vm_autoscale_report::read_datacenter;
 use words::Guests;
 

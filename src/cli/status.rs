@@ -19,10 +19,11 @@ use crate::diagnose::{holds, inactivity_reason};
 use vm_autoscale_cluster::pause;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NodeMemory, clock};
-use vm_autoscale_model::present::{counted, how_to_begin, ranges, span};
 use vm_autoscale_model::{
     ChangeResult, GuestKind, MemoryCapacity, Mib, Moment, Outcome, Problem, Viewer, VmId,
 };
+use vm_autoscale_model::{counted, how_to_begin, span};
+use vm_autoscale_present::ranges;
 use vm_autoscale_record::{State, VmState};
 
 pub(super) use next_step::unmet_need;

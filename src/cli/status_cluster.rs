@@ -11,7 +11,7 @@ use crate::diagnose::inactivity_reason;
 use vm_autoscale_cluster::{Mounted, Overview};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::span;
 use vm_autoscale_model::{ClusterWarning, Viewer, sanitize};
 use vm_autoscale_pve::{Members, VmList};
 
@@ -167,7 +167,7 @@ mod tests {
         report_path, request_release,
     };
     use vm_autoscale_model::{Actor, Pause, Stored, VmId};
-    use vm_autoscale_pve::VmConfig;
+    use vm_autoscale_options::VmConfig;
 
     /// A cluster of four nodes: one healthy, one with another version and configuration, one stopped, one without agent.
     fn cluster() -> (tempfile::TempDir, Layout) {

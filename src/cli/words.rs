@@ -1,11 +1,12 @@
 //! Texts and numbers that `status`, `top` and `explain` share.
 
 use std::borrow::Cow;
-pub(super) use vm_autoscale_model::present::ranges;
+pub(super) use vm_autoscale_present::ranges;
 
-pub(super) use vm_autoscale_model::present::Tone;
-use vm_autoscale_model::present::{CHANGE_IN_PROGRESS, outlook, span};
+pub(super) use vm_autoscale_model::Tone;
+use vm_autoscale_model::span;
 use vm_autoscale_model::{Amount, GuestKind, Moment, NextShrink, Reading, Reason};
+use vm_autoscale_present::{CHANGE_IN_PROGRESS, outlook};
 use vm_autoscale_record::{ResourceState, VmState};
 
 /// A bare number: cores, or gibibytes.
@@ -112,5 +113,5 @@ pub(super) fn acts_when(vm: &VmState, state: &ResourceState, now: Moment) -> Str
     }
     let rule =
         state.outlook.as_ref().map(|next| outlook(vm.kind, next, state.allocation.get(), now));
-    state.reason.acts_when(vm.kind, vm.vmid, state.resource, rule, now)
+    vm_autoscale_present::acts_when(&state.reason, vm.kind, vm.vmid, state.resource, rule, now)
 }

@@ -9,8 +9,8 @@ use super::queue::Reply;
 use super::release::{Releases, StoredRelease};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{ApiProblem, ProblemCode};
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{Change, GuestKind, HandOverObstacle, Hold, RunningChange, VmId};
+use vm_autoscale_present::detail;
 use vm_autoscale_record::OpenRelease;
 
 /// The longest time for which readings from before a release are expected.

@@ -8,7 +8,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{NodeName, VmId};
 use vm_autoscale_plans::{Due, Prepare};
-use vm_autoscale_pve::StartNode;
+use vm_autoscale_pve::hardware;
 use vm_autoscale_pve::packages::hibernation_warning;
 
 /// Checks each of `vms`, whose locks were released, and corrects it if necessary.
@@ -37,7 +37,7 @@ fn is_due(layout: &Layout, node: &NodeName, vm: VmId, is_managed: bool) -> bool 
     // The check of the next tick knows whether the guest brings DIMMs online.
     let state = GuestState { is_managed, runs: true, doubts_dimms: false };
     let files = Mounted::new(layout.clone());
-    Aftermath::read(&files, node, StartNode::read(layout), vm, state)
+    Aftermath::read(&files, node, hardware::start_node(layout), vm, state)
         .is_ok_and(|found| is_needed(&found, layout))
 }
 

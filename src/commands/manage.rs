@@ -291,7 +291,7 @@ fn profile_with(
 mod tests {
     use super::*;
     use vm_autoscale_model::{TrustTags, VmSettings};
-    use vm_autoscale_pve::VmConfig;
+    use vm_autoscale_options::VmConfig;
 
     /// The profile that VM 101 would have after `manage` with `profile`, if it had no tags before.
     fn outcome(settings: &Settings, profile: Option<&str>) -> Result<String, String> {

@@ -12,8 +12,9 @@ use super::{Context, Daemon, corrections, queue};
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestAgentUse, Mib, Problem, Reason, Selection, VmId};
+use vm_autoscale_options::{Hotplug, VmConfig};
 use vm_autoscale_preparation::{NextStart, Repair};
-use vm_autoscale_pve::{Hotplug, StartNode, VmConfig};
+use vm_autoscale_pve::hardware;
 use vm_autoscale_record::{ReducedCopy, VmState};
 
 /// The most VMs in one check, so that it ends within its time limit on a large node.
@@ -86,7 +87,7 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
     let Context { layout, node, .. } = daemon.context();
     let vms = due.clone();
     let work = pools::NEXT_START.run(move || {
-        let hardware = StartNode::read(&layout);
+        let hardware = hardware::start_node(&layout);
         let files = Mounted::new(layout.clone()).for_one_pass();
         let check = |(vm, state)| {
             let found = Aftermath::read(&files, &node, hardware, vm, state).ok()?;

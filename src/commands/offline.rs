@@ -26,8 +26,9 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::reduced_balloon;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_plans::{Refusal, Release};
-use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmList, pmxcfs};
 use vm_autoscale_record::{EventLog, journal};
 
 #[derive(Debug, thiserror::Error)]

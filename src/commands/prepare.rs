@@ -3,10 +3,10 @@
 use super::run::{problem, run_after_tick, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
-use vm_autoscale_model::present::detail::NOTHING_TO_SET;
-use vm_autoscale_model::present::{VCPU_SLOTS_COST, VIRTIO_MEM_COSTS};
 use vm_autoscale_model::{Actor, Command, DeflateOnOom, Mib, VirtioMemChange, VmId};
+use vm_autoscale_model::{VCPU_SLOTS_COST, VIRTIO_MEM_COSTS};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
+use vm_autoscale_present::detail::NOTHING_TO_SET;
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
     let vm = order.vm;

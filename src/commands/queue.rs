@@ -15,8 +15,8 @@ use super::selections::{self, Selections};
 use super::{Daemon, corrections, records, release};
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{Change, Command, Snapshot, VmId};
+use vm_autoscale_present::detail;
 use vm_autoscale_pve::LockWatch;
 
 /// The longest time for which an answer waits for a decision. A tick notices a newly registered tag within 10 s.

@@ -15,14 +15,15 @@ use super::logged_figure::LoggedFigure;
 use super::next_start::{is_free, state_of};
 use super::{Context, Daemon, GUESTS_AT_ONCE, assess, prepare, queue};
 use vm_autoscale_host::pools;
-use vm_autoscale_model::present::{self, overridden_by_manage, stays_released};
 use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, CountsOn, FailedPlug, GuestKind, Hindrance, LastBoot,
     MemoryAccount, Mib, Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot,
     UserLimits, VmId, VmView,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_plans::{Assessment, Due, Prepare};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_present as present;
+use vm_autoscale_present::{overridden_by_manage, stays_released};
 use vm_autoscale_record::{HourlyWarnings, State, without_numbers};
 
 /// The most guests in one pass, so that it ends within its time limit on a large node.

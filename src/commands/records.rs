@@ -2,11 +2,11 @@
 
 use super::Daemon;
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
     Actor, Command, CommandOutcome, CommandRecord, EventKind, GuestKind, Outcome, Prepared,
     REASON_MAX, Resource, sanitize,
 };
+use vm_autoscale_present::detail;
 
 /// The largest length of the recorded detail of a command, in characters.
 pub(super) const DETAIL_MAX: usize = 500;

@@ -3,10 +3,10 @@
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request, SizesSet};
 use vm_autoscale_config::{CORES, MEMORY};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::detail::NOTHING_TO_SET;
 use vm_autoscale_model::{Amount, Command, Resource, VmId};
 use vm_autoscale_plans::Rightsize;
 use vm_autoscale_preparation::Resize;
+use vm_autoscale_present::detail::NOTHING_TO_SET;
 
 use super::offline::{self, OfflineError};
 use super::run::{problem, run_command};

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use super::{Context, Daemon, queue};
 use vm_autoscale_cluster::SelectionDifferences;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::{Problem, Settings, VmId, present};
+use vm_autoscale_model::{Problem, Settings, VmId};
+use vm_autoscale_present as present;
 
 /// The time between two comparisons, unless the settings or the prepared VMs of the node have changed.
 const EVERY: Duration = Duration::from_secs(60);

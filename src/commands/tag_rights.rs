@@ -7,8 +7,9 @@ use vm_autoscale_api::{ApiProblem, CallerRights, ProblemCode};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{Settings, VmId};
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_plans::without_opt_in;
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{Datacenter, VmList, pmxcfs};
 
 /// The present rules for the tags of `vm`. The copy of the ticks is some seconds old, and empty if the file was never readable.
 pub(super) async fn read_datacenter(layout: &Layout, vm: VmId) -> Result<Datacenter, ApiProblem> {

@@ -10,11 +10,11 @@ use vm_autoscale_api::{
     ApiProblem, CallerRights, CommandResult, Hinted, LimitsSet, ProblemCode, Request,
 };
 use vm_autoscale_host::{clock, pools};
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
     Actor, Amount, Command, Hint, Moment, REASON_MAX, RequestKey, RequestedLimits, Resource,
     UserLimit, UserLimits, UserSettings, VmId, sanitize,
 };
+use vm_autoscale_present::detail;
 
 /// The largest number of hints for one VM from each kind of sender: root, hooks and users.
 const HINTS: usize = 8;

@@ -31,8 +31,8 @@ use vm_autoscale_model::{
     Plan, Problem, Reading, Resource, Selection, Snapshot, VmId, VmView,
 };
 use vm_autoscale_observe::Readings;
-use vm_autoscale_pve::ladder::DimmLimits;
-use vm_autoscale_pve::virtio_mem::USUAL_ADDRESS_BITS;
+use vm_autoscale_options::virtio_mem::USUAL_ADDRESS_BITS;
+use vm_autoscale_pve::hardware;
 use vm_autoscale_pve::{CommandLimits, Qm};
 use vm_autoscale_record::State;
 
@@ -116,7 +116,8 @@ impl Agent {
         }
         let executor = Executor::new(layout.clone(), node.clone(), qm);
         executor.record_in_notes(config.settings.record_in_notes);
-        let address_bits = DimmLimits::read(&layout).address_bits.unwrap_or(USUAL_ADDRESS_BITS);
+        let address_bits =
+            hardware::dimm_limits(&layout).address_bits.unwrap_or(USUAL_ADDRESS_BITS);
         let process = Process {
             address_bits,
             layout,

@@ -10,11 +10,11 @@ use super::LONGEST_CHANGE;
 use super::line_checks::LineChecks;
 use crate::commands::Activity;
 use vm_autoscale_act::{Executor, ExecutorUpdate, Slot, unplug_time};
-use vm_autoscale_model::ticks::{Runner, SAMPLE_EVERY, Schedule};
 use vm_autoscale_model::{
     Change, ChangeResult, LiveSize, LiveSizes, Mib, Plan, Resource, Safeguards, VmId,
 };
 use vm_autoscale_observe::Observer;
+use vm_autoscale_schedule::ticks::{Runner, SAMPLE_EVERY, Schedule};
 
 /// The executor, and the work that is in progress.
 #[derive(Debug)]

@@ -14,10 +14,10 @@ use crate::commands::Reread;
 use vm_autoscale_cluster::{self as cluster, FilesError, Mounted, SharedSettings};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::CONFIG_FILE;
-use vm_autoscale_model::present::detail;
+use vm_autoscale_model::CONFIG_FILE;
 use vm_autoscale_model::{Hook, Pause, Settings};
 use vm_autoscale_notify as notify;
+use vm_autoscale_present::detail;
 
 /// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-cluster:
 /// pmxcfs.c sends no notifications).

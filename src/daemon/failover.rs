@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::failover::Cluster;
-use crate::failover::local::{self, Peak, WEEK};
-use crate::failover::warnings::Warnings;
 use vm_autoscale_cluster::{AgentReport, Mounted, SharedFiles, report_path};
-use vm_autoscale_decide::{Learned, failover as decide};
+use vm_autoscale_decide::{self as decide, Learned};
+use vm_autoscale_failover::Cluster;
+use vm_autoscale_failover::counted_by_manager;
+use vm_autoscale_failover::local;
+use vm_autoscale_failover::local::{Peak, WEEK};
+use vm_autoscale_failover::warnings::Warnings;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{Job, clock, pools};
 use vm_autoscale_model::failover::{
@@ -21,7 +23,6 @@ use vm_autoscale_model::{
     Snapshot, Stored, VmId,
 };
 use vm_autoscale_observe::{LocalGuest, Observer};
-use vm_autoscale_pve::failover::counted_by_manager;
 use vm_autoscale_record::ProblemTracker;
 
 /// The time between two readings of the cluster, as a multiple of the duration of the last one, and its range.
@@ -363,7 +364,7 @@ fn read(
     let cluster = Cluster::read(layout, now).transpose()?.map(|cluster| {
         let others = cluster.facts.guests.iter().filter(|guest| guest.node != *node);
         Findings {
-            answer: decide::failover(&cluster.facts),
+            answer: vm_autoscale_failover::failover(&cluster.facts),
             is_first: cluster.is_first_to_warn(node),
             nodes: cluster.facts.nodes.clone(),
             for_starts: cluster.memory_for_starts(),

@@ -8,7 +8,7 @@ use vm_autoscale_act::Executor;
 use vm_autoscale_host::Job;
 use vm_autoscale_model::{Plan, Verdict, VmId};
 use vm_autoscale_observe::Observer;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 /// The checks, of which one runs at a time.
 #[derive(Debug, Default)]

@@ -41,8 +41,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout
 use vm_autoscale_config as config;
 use vm_autoscale_host::notify_systemd;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::ticks::SAMPLE_EVERY;
 use vm_autoscale_record::State;
+use vm_autoscale_schedule::ticks::SAMPLE_EVERY;
 
 use crate::commands::{NodeLock, reload};
 use agent::{Agent, Wake};

@@ -11,12 +11,12 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use vm_autoscale_host::clock;
-use vm_autoscale_model::present::{failed_program, slow_program};
 use vm_autoscale_model::{
     Amount, Argv, Moment, PolicyKind, ProgramAnswer, ProgramQuestion, Resource, Selection,
     Settings, VmId, command_line, lock,
 };
 use vm_autoscale_observe::Readings;
+use vm_autoscale_present::{failed_program, slow_program};
 use vm_autoscale_pve::dialog::Dialog;
 use vm_autoscale_record::HourlyWarnings;
 

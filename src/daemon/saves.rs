@@ -4,7 +4,7 @@ use std::io;
 
 use super::agent::Process;
 use vm_autoscale_act::SaveGuard;
-use vm_autoscale_model::present;
+use vm_autoscale_present as present;
 
 /// The guard, or the reason why it has not started.
 #[derive(Debug)]

@@ -16,8 +16,8 @@ use vm_autoscale_api::{Server, Sources};
 use vm_autoscale_history::{LastRead, Recorder};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_metrics::Exporter;
-use vm_autoscale_model::present::silent_pve_api;
 use vm_autoscale_model::{Boundary, MetricsSettings, Problem};
+use vm_autoscale_present::silent_pve_api;
 
 /// The sockets and the exporter. A single decision and a dry run never open them.
 pub(super) struct Services {

@@ -48,7 +48,7 @@ pub(crate) fn draft(layout: &Layout, own: NodeWeek) -> Result<Draft, FilesError>
     let now = own.at;
     let mut draft = Draft::gather(&Mounted::new(layout.clone()), own)?;
     // The summary says so if the answer is unknown.
-    draft.week.failover = crate::failover::answer(layout, now).ok().flatten();
+    draft.week.failover = vm_autoscale_failover::answer(layout, now).ok().flatten();
     Ok(draft)
 }
 

@@ -17,8 +17,10 @@ use vm_autoscale_model::{
     Resource, ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect};
+use vm_autoscale_options::{StartNode, VmConfig};
 use vm_autoscale_preparation::Conflict;
-use vm_autoscale_pve::{Datacenter, StartNode, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{Datacenter, VmList, pmxcfs};
 use vm_autoscale_record::{State, VmState};
 
 #[derive(Serialize, schemars::JsonSchema)]
@@ -171,7 +173,7 @@ impl<'a> Examination<'a> {
             datacenter,
             state,
             files,
-            here: StartNode::read(layout),
+            here: hardware::start_node(layout),
             node_memory: NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total),
             account: OnceLock::new(),
         }

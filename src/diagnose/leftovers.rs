@@ -14,8 +14,10 @@ use vm_autoscale_model::{
     ConfiguredOptions, Finding, GuestKind, NodeName, Settings, Subject, VmId,
 };
 use vm_autoscale_observe::reduced_balloon;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::container::ContainerRunState;
-use vm_autoscale_pve::{ContainerCgroup, QemuProcess, StartNode, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or
@@ -55,7 +57,7 @@ pub(super) async fn add(
         if !is_managed && only.is_none() {
             let guest = GuestState { is_managed, runs, doubts_dimms: false };
             // The checks of the node report a record that cannot be used.
-            let aftermath = Aftermath::read(&files, node, StartNode::read(layout), vm, guest)
+            let aftermath = Aftermath::read(&files, node, hardware::start_node(layout), vm, guest)
                 .unwrap_or_default();
             let mut warnings = Vec::new();
             if !reports_next_start(state, vm) {

@@ -18,7 +18,9 @@ use vm_autoscale_model::{
     AmbiguousLimit, Amount, Cores, Moment, NodeName, Resource, Selection, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::inspect;
-use vm_autoscale_pve::{CommandLimits, Pvesh, VmConfig, VmList, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// The known needs of VMs.
@@ -120,7 +122,7 @@ pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> N
     let guests = pvesh.cluster_resources().await.unwrap_or_default();
     let running = guests.iter().filter(|guest| guest.status == "running");
     let running: BTreeMap<_, _> = running.map(|guest| (guest.vmid, guest)).collect();
-    let places = vm_autoscale_pve::StartNodes::read(layout, false);
+    let places = hardware::start_nodes(layout, false);
     let measure = async |vm: VmId| {
         let cores = running.get(&vm).and_then(|guest| guest.cpu_used());
         let cores = cores.map(Cores::from_f64).map(Amount::Cpu);

@@ -16,9 +16,10 @@ use vm_autoscale_metrics::skipped_servers;
 use vm_autoscale_model::{Finding, GuestKind, NodeName, Settings, Subject, VmId};
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::unreadable_items;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::health::{self, Check};
 use vm_autoscale_pve::packages::hibernation_warning;
-use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 #[derive(Serialize, schemars::JsonSchema)]

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use vm_autoscale_model::{ConfiguredOptions, Method, Mib, Resource, VmSettings};
 use vm_autoscale_observe::Inspection;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 /// The conditions under which the agent scales one guest.
 pub(crate) struct Scaling {

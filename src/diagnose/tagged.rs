@@ -3,7 +3,8 @@
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{GuestKind, ScalingRange, Settings, UserLimits, VmId};
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::{Datacenter, VmList, pmxcfs};
 
 /// A guest as its configuration describes it. The default stands for a guest that cannot be read.
 #[derive(Debug, Default)]

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::stays_released;
 use vm_autoscale_model::{Candidate, NodeName, Settings, VmId, VmPattern};
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_present::stays_released;
+use vm_autoscale_pve::{Datacenter, VmList, pmxcfs};
 
 /// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
 /// The list is empty if the cluster cannot be read.

@@ -4,6 +4,7 @@
 //! it. [`vm`] creates, recognises and removes the VM. The test also works without the daemon, which takes part
 //! only in the snapshot.
 
+mod datacenter;
 pub(crate) mod guest;
 mod initramfs;
 #[cfg(test)]
@@ -21,16 +22,16 @@ use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
 use crate::commands::account_without_daemon;
+use datacenter::storage_for_disks;
 use guest::GuestState;
 use vm::TestVms;
 pub(crate) use vm::{MEMORY, leftover_warnings};
 use vm_autoscale_act::{Executor, SaveGuard};
-use vm_autoscale_decide::failover::BALLOON_FREES;
+use vm_autoscale_decide::BALLOON_FREES;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::counted;
+use vm_autoscale_model::counted;
 use vm_autoscale_model::{Amount, Change, Method, Mib, NodeName, Reason, Settings, VmId, sanitize};
-use vm_autoscale_pve::failover::storage_for_disks;
 use vm_autoscale_pve::{Cgroup, CommandLimits, Pvesh, Qm, pmxcfs, qmp};
 
 /// The memory of the VM, its QEMU process and its initramfs.

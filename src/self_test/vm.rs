@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
 
+use super::datacenter::enforced_vmids;
 use super::guest;
 use vm_autoscale_cluster::{Mounted, mark_released};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{EXCLUDING_TAG, Finding, Mib, NodeName, Subject, VmId};
-use vm_autoscale_pve::failover::enforced_vmids;
-use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
-use vm_autoscale_pve::{CommandLimits, Members, VmConfig, VmList, command, error, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::virtio_mem::{Device, USUAL_ADDRESS_BITS};
+use vm_autoscale_pve::{CommandLimits, Members, VmList, command, error, pmxcfs};
 
 pub(crate) const MEMORY: Mib = Mib(1024);
 /// Far from the next free VMID, for which an admin can have prepared permissions and firewall rules: `qm destroy` deletes

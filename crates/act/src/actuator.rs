@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{Amount, Change, Method, Mib, Outcome, OutcomeCause, Reading, VmId};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::guest::GuestReaction;
 use super::judge::CommandResult;

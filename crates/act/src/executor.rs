@@ -20,7 +20,8 @@ use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
     Settings, Slots, Snapshot, VmId,
 };
-use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::{CommandLimits, Qm, pmxcfs};
 
 use super::actuator::Actuator;
 use super::blocking::blocking;

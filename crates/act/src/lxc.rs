@@ -25,8 +25,9 @@ use vm_autoscale_model::{
     Amount, Change, Cores, GuestKind, Method, Mib, Outcome, OutcomeCause, Reading, Reason, Source,
     VmId, is_little_available,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::container::{ContainerMemory, USED_CACHE};
-use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
+use vm_autoscale_pve::{ContainerCgroup, ReadError};
 
 use super::actuator::Actuator;
 use super::guest::GuestReaction;

@@ -8,8 +8,9 @@ use vm_autoscale_model::{
     Amount, CapabilityCause, Change, Cores, Method, Outcome, OutcomeCause, QEMU_THREADS, Reading,
     SizeOption, Source, VmId,
 };
+use vm_autoscale_options::{SMALLEST_DIMM, VmConfig, start_rules};
 use vm_autoscale_pve::cgroup::Cgroup;
-use vm_autoscale_pve::{SMALLEST_DIMM, VmConfig, qmp, start_rules};
+use vm_autoscale_pve::qmp;
 
 use super::guest::{GuestReaction, read_process};
 use super::judge::{CommandResult, judge};

@@ -11,7 +11,8 @@ use vm_autoscale_model::{
     Amount, AutoBallooning, Change, Method, Mib, Outcome, OutcomeCause, Reading, Resource, VmId,
     lock,
 };
-use vm_autoscale_pve::{Hotplug, VmConfig, qmp};
+use vm_autoscale_options::{Hotplug, VmConfig};
+use vm_autoscale_pve::qmp;
 
 use super::actuator::Actuator;
 use super::guest::{self, GuestReaction, MemoryReading};

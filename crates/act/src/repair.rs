@@ -23,8 +23,9 @@ use vm_autoscale_model::{
     Amount, Change, Cores, GuestKind, Method, Mib, Outcome, OutcomeCause, PendingOption,
     SizeOption, SizeValue, VmId,
 };
+use vm_autoscale_options::{Hotplug, VmConfig};
+use vm_autoscale_pve::ContainerCgroup;
 use vm_autoscale_pve::cgroup::Cgroup;
-use vm_autoscale_pve::{ContainerCgroup, Hotplug, VmConfig};
 
 /// The time for which `qm` waits for a busy monitor (QMPClient.pm).
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);

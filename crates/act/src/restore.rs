@@ -18,8 +18,9 @@ use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     Actor, ConfiguredOptions, GuestKind, Mib, OutcomeCause, ReleaseWarning, VmId,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::guest_agent::{GuestAgents, Plugged};
-use vm_autoscale_pve::{VmConfig, pmxcfs, qmp};
+use vm_autoscale_pve::{pmxcfs, qmp};
 
 /// The time limit for reading settings back.
 const SETTLE: Duration = Duration::from_secs(5);

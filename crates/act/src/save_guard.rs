@@ -22,9 +22,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{Mib, NodeName, VmId};
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::qmp::{self, HeldMonitor, Place, PlugLimit, SaveStatus, Throttle};
 use vm_autoscale_pve::state_volume::{EnlargeError, SaveKind, Space, StateVolume};
-use vm_autoscale_pve::{LockWatch, VmConfig, pmxcfs};
+use vm_autoscale_pve::{LockWatch, pmxcfs};
 
 /// The time for which the monitor is held for the storage. The task waits five seconds for it (QMPClient.pm: cmd).
 const ENLARGED_WITHIN: Duration = Duration::from_millis(3500);

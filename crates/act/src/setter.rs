@@ -18,8 +18,9 @@ use vm_autoscale_model::{
     ByHand, ConfiguredOptions, GuestKind, Mib, NodeName, OutcomeCause, PendingOption, SizeOption,
     VmId, lock,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::qm::QmOutput;
-use vm_autoscale_pve::{Cause, CommandError, Qm, VmConfig};
+use vm_autoscale_pve::{Cause, CommandError, Qm};
 
 use super::blocking::blocking;
 use super::floors::Floors;

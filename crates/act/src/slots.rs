@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use vm_autoscale_model::ticks::SlotKind;
 use vm_autoscale_model::{OutcomeCause, Slots};
+use vm_autoscale_schedule::ticks::SlotKind;
 
 /// The time that a change waits for a slot: longer than a `qm` process keeps one.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -100,7 +100,7 @@ impl Slot {
 mod tests {
     use std::future::pending;
 
-    use vm_autoscale_model::ticks::VirtualSlots;
+    use vm_autoscale_schedule::ticks::VirtualSlots;
 
     use super::*;
 

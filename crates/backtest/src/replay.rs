@@ -16,12 +16,12 @@ use std::io::Write;
 use std::time::Duration;
 
 use vm_autoscale_decide::{self as decide, Learned};
-use vm_autoscale_model::ticks::{Schedule, VirtualRunner};
 use vm_autoscale_model::{
     ConfiguredOptions, GuestKind, Method, Moment, Plan, PolicyKind, ProgramQuestion, Reason,
     Resource, Settings, VmSettings, milliseconds,
 };
 use vm_autoscale_pve::dialog::Dialog;
+use vm_autoscale_schedule::ticks::{Schedule, VirtualRunner};
 
 use super::bill::{Grid, SizeHistory};
 use super::meter::Meter;

@@ -4,10 +4,11 @@ use vm_autoscale_model::{
     Capability, ConfiguredOptions, Cores, CpuMethod, GuestKind, LedgerSettings, Limits,
     MemoryMethod, Method, Mib, Moment, Resource, Shrink, VmSettings,
 };
-use vm_autoscale_pve::{
-    Hotplug, Methods, Running, StartNodes, TargetSize, VmConfig, advice_for, capabilities,
-    container_capabilities,
+use vm_autoscale_options::TargetSize;
+use vm_autoscale_options::{
+    Hotplug, Methods, StartNodes, VmConfig, advice_for, container_capabilities,
 };
+use vm_autoscale_pve::{Running, capabilities};
 
 use super::bill::Grid;
 use super::{limits, snapshots};

@@ -1,8 +1,8 @@
 //! What the changes of this program have left open in a guest, whether it is managed or not, and whether it runs or not.
 
 use vm_autoscale_model::{ConfiguredOptions, NodeName, VmId};
+use vm_autoscale_options::{OwnArgs, StartNode, VmConfig};
 use vm_autoscale_preparation::{Circumstances, NextStart, OldCores, place_of_line};
-use vm_autoscale_pve::{OwnArgs, StartNode, VmConfig};
 
 use super::authorization::{Denied, read_config_text};
 use super::files::SharedFiles;

@@ -3,7 +3,7 @@
 //! A race of milliseconds remains. `qm` covers it: it refuses to change a VM on another node or with a lock.
 
 use vm_autoscale_model::{Moment, NodeName, OutcomeCause, SizeOption, VmId};
-use vm_autoscale_pve::{VmConfig, read_notes, start_rules};
+use vm_autoscale_options::{VmConfig, read_notes, start_rules};
 
 use super::baseline::Baseline;
 use super::edits::Edit;

@@ -7,7 +7,7 @@
 use std::cell::OnceCell;
 
 use vm_autoscale_model::{ConfiguredOptions, NodeName, Resource, SizeOption, VmId};
-use vm_autoscale_pve::{VmConfig, read_notes};
+use vm_autoscale_options::{VmConfig, read_notes};
 
 use super::authorization::{Denied, unlocked_config_with_text};
 use super::baseline::Baseline;

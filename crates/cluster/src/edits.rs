@@ -6,7 +6,7 @@ use std::time::Duration;
 use vm_autoscale_model::{
     ByHand, ConfiguredOptions, NodeName, OutcomeCause, SizeOption, SizeValue, VmId,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::authorization::{Denied, unlocked_config_with_text};
 use super::baseline::Baseline;

@@ -13,7 +13,7 @@ use vm_autoscale_model::{
     Amount, ChangeResult, ConfiguredOptions, DecodeError, Format, Identity, LearnedState,
     MOST_CHANGES, Method, Moment, NodeName, Resource, SizeOption, Stored, VmId, sanitize,
 };
-use vm_autoscale_pve::{VmConfig, read_notes};
+use vm_autoscale_options::{VmConfig, read_notes};
 
 use super::baseline::Baseline;
 use super::copies::Sources;

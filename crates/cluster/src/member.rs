@@ -10,7 +10,7 @@ use vm_autoscale_model::{
     ChangeResult, ConfiguredOptions, HandOverObstacle, Hold, LearnedState, Moment, NodeName,
     OutcomeCause, Pause, Resource, VmId, VmPresence,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::authorization::{Denied, read_config_text, unlocked_config};
 use super::edits::Edits;

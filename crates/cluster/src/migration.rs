@@ -10,8 +10,9 @@ use crate::files::{FilesError, SharedFiles, VMS, facts_path, read_list};
 use crate::owned_config::OwnedConfig;
 use crate::preparation_records::{PREPARED, read_record, record_path, write_record};
 use vm_autoscale_model::{DecodeError, Format, NodeName, Stored, VmId};
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_preparation::{Record, migrate};
-use vm_autoscale_pve::{VmConfig, VmList};
+use vm_autoscale_pve::VmList;
 
 fn node_of(files: &impl SharedFiles, vm: VmId) -> Result<Option<NodeName>, FilesError> {
     let mut list: VmList = read_list(files, ".vmlist")?;

@@ -16,7 +16,9 @@ use super::ha::HaStatus;
 use super::report::virtio_mem_support;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{NodeName, Select, VmId, lock};
-use vm_autoscale_pve::{Datacenter, PmxcfsError, StartNodes, pmxcfs};
+use vm_autoscale_options::StartNodes;
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{Datacenter, PmxcfsError, pmxcfs};
 
 /// /etc/pve under a layout's root.
 #[derive(Debug, Clone)]
@@ -59,7 +61,7 @@ impl Mounted {
         let ha = pass.ha.get_or_init(|| HaStatus::read(self).ok());
         let fails_over = ha.as_ref().is_none_or(|ha| ha.manages(vm));
         let read = || {
-            let mut nodes = StartNodes::read(&self.layout, fails_over)?;
+            let mut nodes = hardware::start_nodes(&self.layout, fails_over)?;
             let support = virtio_mem_support(self, node, nodes.here.limits.address_bits);
             nodes.virtio_mem = support.map_err(|why| why.to_string())?;
             Ok(nodes)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use vm_autoscale_model::{ConfiguredOptions, SizeOption, SizeValue, VmId};
-use vm_autoscale_pve::{VmConfig, read_notes};
+use vm_autoscale_options::{VmConfig, read_notes};
 
 use super::baseline::Baseline;
 use super::restore::{SetCommand, command};

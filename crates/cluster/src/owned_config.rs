@@ -11,11 +11,11 @@ use vm_autoscale_model::{
     ConfiguredOptions, Cores, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, UserSettings,
     VmId, VmSettings,
 };
+use vm_autoscale_options::config_file::ConfigLines;
+use vm_autoscale_options::{VmConfig, read_notes};
 use vm_autoscale_preparation::{
     Applied, Change, Circumstances, GuestFile, Preparation, Record, Repair,
 };
-use vm_autoscale_pve::config_file::ConfigLines;
-use vm_autoscale_pve::{VmConfig, read_notes};
 
 /// A guest's configuration, with its configured sizes.
 #[derive(Debug, Clone)]

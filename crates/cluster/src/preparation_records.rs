@@ -11,9 +11,9 @@ use crate::owned_config::OwnedConfig;
 use vm_autoscale_model::{
     BeforePrepare, ConfiguredOptions, DecodeError, Format, GuestKind, NodeName, Stored, VmId,
 };
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::config_file::ConfigLines;
 use vm_autoscale_preparation::Record;
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::config_file::ConfigLines;
 
 /// The directory of the records.
 pub(crate) const PREPARED: &str = "vm-autoscale/prepared";

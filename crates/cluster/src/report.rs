@@ -11,7 +11,7 @@ use vm_autoscale_model::{
     Amount, BudgetUse, Format, Moment, NodeName, Selector, Stored, VmId, sanitize,
 };
 
-use vm_autoscale_pve::virtio_mem::{Support, USUAL_ADDRESS_BITS};
+use vm_autoscale_options::virtio_mem::{Support, USUAL_ADDRESS_BITS};
 
 use super::files::{FilesError, NODES, SharedFiles, report_path};
 

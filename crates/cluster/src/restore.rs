@@ -7,7 +7,7 @@ use serde::Serialize;
 use vm_autoscale_model::{
     ConfiguredOptions, GuestKind, Mib, OutcomeCause, ReleaseWarning, SizeOption, SizeValue, VmId,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 /// One call of `qm set` or `pct set`: options to set, or one option to delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

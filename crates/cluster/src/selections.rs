@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_config::NotifySection;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{NodeName, Selection, Selector, Settings, VmId, present};
-use vm_autoscale_pve::{Datacenter, Members, VmConfig};
+use vm_autoscale_model::{NodeName, Selection, Selector, Settings, VmId};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_present as present;
+use vm_autoscale_pve::{Datacenter, Members};
 
 use super::mounted::Mounted;
 use super::report::AgentReport;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_model::{ConfiguredOptions, NodeName, VmId, VmPresence};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::authorization::read_config_text;
 use super::baseline::Baseline;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{Actor, DecodeError, Format, NodeName, Stored, UserSettings, VmId};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::authorization::{Denied, read_config_text};
 use super::files::{FilesError, SharedFiles, USERS};

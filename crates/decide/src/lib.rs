@@ -15,11 +15,9 @@
 //!
 //! The first three know one guest only, and form its `Proposal`. One record for all stages would be shorter, but nobody could tell
 //! which rule has set a field. `learned` is the state between two ticks, and `tuning` has the numbers of the rules for memory.
-//! [`failover`] is a separate answer, about the loss of a node.
 
 mod action;
 mod engine;
-pub mod failover;
 mod gates;
 mod guest;
 mod learned;
@@ -33,8 +31,13 @@ mod usage;
 
 pub use engine::plan;
 pub use gates::{least_memory, memory_margin, oldest_reading};
+pub use guest::failover_offer::offer_of_managed;
+pub use guest::least_size::least_size;
 pub use learned::{BALLOON_STEP, LEARNED_MAX, Learned, VmLearned};
 pub use node::overcommit::SAFE_OVERCOMMIT;
 
 /// A single step of the need below this is no rise.
 pub const SMALL_STEP: vm_autoscale_model::Mib = tuning::TUNING.small_step;
+
+/// The MiB that one balloon is expected to free in a second.
+pub const BALLOON_FREES: f64 = tuning::TUNING.balloon_frees.0;

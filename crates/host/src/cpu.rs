@@ -1,12 +1,12 @@
 //! The CPUs of the node, read from /proc/stat.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use procfs::{FromBufReadSI, KernelStats};
 
 use super::file::{ReadError, read_text};
 use vm_autoscale_model::Cores;
+use vm_autoscale_model::numbers;
 
 /// The counters of /proc/stat at one moment, in clock ticks, summed over all CPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,24 +87,6 @@ pub fn in_fast_cpus(sys: &Path, cpus: Cores) -> Cores {
     let missing =
         slow.map_or(0.0, |((count, slow), (_, fast))| count * (1.0 - slow / fast).clamp(0.0, 1.0));
     Cores::from_f64(cpus.as_f64() - missing)
-}
-
-/// Parses a list of numbers and ranges, such as `0,5,8-11`.
-pub fn numbers(text: &str, separator: char) -> Option<BTreeSet<u64>> {
-    // `parse` would accept a sign.
-    let number = |text: &str| {
-        let digits = text.bytes().all(|b| b.is_ascii_digit());
-        digits.then(|| text.parse::<u64>().ok()).flatten()
-    };
-    let mut numbers = BTreeSet::new();
-    for part in text.split(separator).map(str::trim) {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let range = number(first).zip(number(last));
-        // Linux supports at most 8192 CPUs on x86_64.
-        let (first, last) = range.filter(|(first, last)| first <= last && *last < 8192)?;
-        numbers.extend(first..=last);
-    }
-    Some(numbers)
 }
 
 #[cfg(test)]

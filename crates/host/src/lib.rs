@@ -22,7 +22,7 @@ mod threads;
 mod writer;
 
 pub use counter_file::CounterFile;
-pub use cpu::{CpuTimes, in_fast_cpus, numbers};
+pub use cpu::{CpuTimes, in_fast_cpus};
 pub use file::ReadError;
 pub use job::Job;
 pub use memory::NodeMemory;

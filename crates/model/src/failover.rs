@@ -285,29 +285,4 @@ impl Failover {
         let answers = self.nodes.iter().map(|loss| loss.ha.answer);
         answers.max().unwrap_or_default()
     }
-
-    /// Names only the guests for which `sees` is true.
-    #[must_use]
-    pub fn restricted(mut self, sees: impl Fn(VmId) -> bool) -> Self {
-        let losses = self.nodes.iter_mut();
-        for takeover in losses.flat_map(|loss| [&mut loss.ha, &mut loss.all]) {
-            let placed = takeover.placement.iter_mut().map(|it| &mut it.guests);
-            let advised = [&mut takeover.opt_in, &mut takeover.make_smaller];
-            let down = [&mut takeover.stays_down, &mut takeover.cannot_start];
-            for guests in placed.chain(advised).chain(down) {
-                guests.retain(|vm| sees(*vm));
-            }
-            takeover.placement.retain(|it| !it.guests.is_empty());
-            if let Some(
-                FailoverObstacle::NoNode { vmid }
-                | FailoverObstacle::TooFewCpus { vmid }
-                | FailoverObstacle::Unchecked { vmid }
-                | FailoverObstacle::NotOnNode { vmid, .. },
-            ) = &mut takeover.obstacle
-            {
-                vmid.take_if(|vm| !sees(*vm));
-            }
-        }
-        self.with_texts()
-    }
 }

@@ -2,6 +2,7 @@
 
 mod advice;
 mod shortage;
+pub(crate) mod sizing;
 
 use std::cmp::Reverse;
 

@@ -1,9 +1,20 @@
 //! The settings in the form that the program uses: typed, checked and with all defaults.
 
+pub(crate) mod ambiguous_limit;
+pub(crate) mod bound;
 mod damping;
 mod defaults;
+pub(crate) mod exclusion;
 mod guest_agent;
+pub(crate) mod hint;
+pub(crate) mod hook;
+pub(crate) mod ledger;
+pub(crate) mod limits;
+pub(crate) mod program;
+pub(crate) mod schedule;
+pub(crate) mod select;
 mod shrink;
+pub(crate) mod user_settings;
 
 pub use damping::{Damping, Rate};
 pub use guest_agent::GuestAgentUse;
@@ -15,9 +26,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::schedule::{Window, Zone};
-use super::select::{Candidate, Select};
 use crate::{Allow, Argv, Budget, Cores, Hook, LedgerSettings, Mib, Percent, Ratio, VmId};
+use schedule::{Window, Zone};
+use select::{Candidate, Select};
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Settings {

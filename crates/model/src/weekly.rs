@@ -1,7 +1,6 @@
 //! The weekly summary of the cluster, which is joined from one [`NodeWeek`] for each node.
 
 mod node;
-mod text;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,7 +14,6 @@ use crate::report::PressureKind;
 use crate::{Amount, GuestKind, Mib, Moment, NodeName, Resource, VmId, VmName};
 
 pub use node::{NodeWeek, has_served};
-pub use text::{WeekRow, WeekSection};
 
 /// The time that a summary covers.
 pub const WEEK: Duration = Duration::from_secs(7 * 86_400);
@@ -242,6 +240,3 @@ impl GrownGuest {
         self.up_to.sort_by_key(|size| size.resource());
     }
 }
-
-#[cfg(test)]
-mod tests;

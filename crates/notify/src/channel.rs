@@ -15,7 +15,7 @@ use super::smtp::Smtp;
 use super::webhook::Webhook;
 use vm_autoscale_config::Section;
 use vm_autoscale_model::NodeName;
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::span;
 
 /// The directory in which systemd keeps the credentials while the service runs (systemd.exec(5), "Credentials").
 const SERVICE_CREDENTIALS: &str = "run/credentials/vm-autoscale.service";

@@ -17,8 +17,8 @@ use super::notifier::NotifierContext;
 use super::parse::secret;
 use super::secret::{SecretSource, Secrets};
 use vm_autoscale_config::Section;
-use vm_autoscale_model::present::failed_heartbeat;
 use vm_autoscale_model::{EventKind, Problem, lock};
+use vm_autoscale_present::failed_heartbeat;
 
 /// Time limit for one call.
 const LIMIT: Duration = Duration::from_secs(10);

@@ -16,11 +16,12 @@ use super::settings::Templates;
 use super::template::{TemplateError, TemplateFormat, render};
 use super::topic::scale_up;
 use super::wording::{headline, line, sentence, time, title};
-use vm_autoscale_model::present::{advice, counted};
+use vm_autoscale_model::counted;
 use vm_autoscale_model::{
     Event, EventKind, GuestKind, Moment, NodeName, Resource, Severity, Topic, VmId, VmName, VmRef,
     Zone,
 };
+use vm_autoscale_present::advice;
 
 /// The number of events that a digest lists in its text. It counts the others.
 const LISTED: usize = 40;

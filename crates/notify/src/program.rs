@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::channel::SendResult;
 use super::wording::line;
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::span;
 use vm_autoscale_pve::command::{self, Termination};
 
 /// `EX_TEMPFAIL` of `sysexits.h`: the program requests another attempt later.

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::cgroup::Cgroup;
-use vm_autoscale_pve::{VmConfig, nodes};
+use vm_autoscale_pve::nodes;
 
 use super::files::GuestEntry;
 use super::other_guests::unoccupied_memory;

@@ -16,8 +16,9 @@ use vm_autoscale_model::{
     MemoryActivity, MemoryNeed, Mib, Moment, NodeName, Power, PressureGauge, Reading, Source, VmId,
     VmView, is_little_available,
 };
+use vm_autoscale_options::{VmConfig, container_capabilities};
 use vm_autoscale_pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
-use vm_autoscale_pve::{ContainerCgroup, PressureAlarm, VmConfig, container_capabilities};
+use vm_autoscale_pve::{ContainerCgroup, PressureAlarm};
 
 use super::clock::TimePoint;
 use super::inspect::ContainerReadings;

@@ -11,9 +11,10 @@ use vm_autoscale_model::{
     AutoBallooned, GuestKind, GuestSize, NodeName, OtherNode, Percent, Reading, Selector, Source,
     VmId, has_excluding_tag,
 };
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::Datacenter;
 use vm_autoscale_pve::pmxcfs::{self, Counters};
 use vm_autoscale_pve::vmlist::VmList;
-use vm_autoscale_pve::{Datacenter, VmConfig};
 
 use super::other_nodes::OtherNodes;
 

@@ -6,7 +6,7 @@ use vm_autoscale_model::{
     CapabilityCause, MemoryActivity, MemoryNeed, Mib, Moment, PressureGauge, Reading, Source,
     VirtioMem, is_little_available,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
 
 /// The age at which statistics are too old. Proxmox VE polls guests every 2 s.

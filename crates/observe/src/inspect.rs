@@ -10,13 +10,14 @@ use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
     NodeName, Power, Reading, Resource, VmId, VmName, VmSettings, VmView,
 };
-use vm_autoscale_pve::advice::{VirtioMemUse, growth_range};
+use vm_autoscale_options::TargetSize;
+use vm_autoscale_options::advice::{VirtioMemUse, growth_range};
+use vm_autoscale_options::{
+    Advice, Hotplug, Methods, StartNodes, VmConfig, advise, container_capabilities,
+};
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
-use vm_autoscale_pve::{
-    Advice, Hotplug, Methods, Running, StartNodes, TargetSize, VmConfig, advise, capabilities,
-    container_capabilities, pmxcfs,
-};
+use vm_autoscale_pve::{Running, capabilities, pmxcfs};
 
 use super::container;
 use super::guest::{self, GuestSystem, StatsTracker};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vm_autoscale_model::{Cores, CpuUsage, Reading, VmId, VmView};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::container::ContainerReport;
 use super::reader::Numbers;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::ticks::CPU_MEASURED_FOR;
 use vm_autoscale_model::{Cores, CpuSample, CpuUsage, Percent, Reading};
 use vm_autoscale_pve::cgroup::CpuStat;
+use vm_autoscale_schedule::ticks::CPU_MEASURED_FOR;
 
 use super::recent::RecentCounters;
 

@@ -2,7 +2,7 @@
 //! that does not answer is queried at growing intervals, and no tick waits for it. After two such queries it counts as
 //! slow: it gets more time and is queried less often, until a query is fast again.
 //!
-//! A [visit](vm_autoscale_model::visits) is a query that begins between the ticks. A monitor has at most one query of either kind.
+//! A [visit](vm_autoscale_schedule::visits) is a query that begins between the ticks. A monitor has at most one query of either kind.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::VmId;
-use vm_autoscale_model::ticks::{LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL};
 use vm_autoscale_pve::qmp::{self, Answers, Polling, Questions};
+use vm_autoscale_schedule::ticks::{LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL};
 
 /// The number of monitors that are queried at the same time.
 const AT_A_TIME: usize = 16;

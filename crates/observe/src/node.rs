@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, in_fast_cpus, khugepaged};
-use vm_autoscale_model::ticks::CPU_MEASURED_FOR;
 use vm_autoscale_model::{Cores, HostView, MemoryDemand, Mib, Moment, Reading, Source, Unselected};
+use vm_autoscale_schedule::ticks::CPU_MEASURED_FOR;
 
 use super::recent::RecentCounters;
 use super::strain::Strain;

@@ -11,14 +11,16 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::visits::Visits;
 use vm_autoscale_model::{
     AutoBallooned, Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryDemand,
     MemoryNeed, Mib, NodeName, OtherNode, Percent, Power, Reading, RunningChange, Selection,
     Settings, Source, UnresponsiveParts, Unselected, VmId, VmRef, VmView,
 };
-use vm_autoscale_pve::ladder::DimmLimits;
-use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::ladder::DimmLimits;
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh};
+use vm_autoscale_schedule::visits::Visits;
 
 use super::arrivals::Arrivals;
 use super::assemble::{DaemonInputs, Readings};
@@ -90,7 +92,7 @@ impl Observer {
     pub fn new(layout: Layout, node: NodeName, read_sizes: ReadSizes) -> Self {
         Self {
             clock: OwnClock::start(),
-            dimm_limits: DimmLimits::read(&layout),
+            dimm_limits: hardware::dimm_limits(&layout),
             files: Arc::new(Mutex::new(Files::new(layout.clone()))),
             listing: Job::default(),
             read_sizes,

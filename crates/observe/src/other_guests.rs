@@ -12,10 +12,11 @@ use vm_autoscale_model::{
     AutoBallooned, Cores, GuestKind, MemoryDemand, Mib, NextStart, NodeName, Percent, RunPhase,
     Unselected, VmId,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::process::QemuProcess;
-use vm_autoscale_pve::{ContainerCgroup, VmConfig, qmp};
+use vm_autoscale_pve::{ContainerCgroup, qmp};
 
 use super::files::GuestEntry;
 use super::reader::{Depth, FileId, READ_EVERY, file_id};

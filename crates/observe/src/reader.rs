@@ -12,11 +12,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::visits::IDLE;
 use vm_autoscale_model::{Cores, Mib, VmId};
 use vm_autoscale_pve::HaltPolling;
 use vm_autoscale_pve::cgroup::{Cgroup, CpuStat, MemoryUse};
 use vm_autoscale_pve::process::{QemuProcess, VcpuFiles, VcpuThread};
+use vm_autoscale_schedule::visits::IDLE;
 
 pub(super) use polling::PolledTime;
 use polling::Polling;

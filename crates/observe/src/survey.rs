@@ -19,8 +19,9 @@ use vm_autoscale_model::{
     CapabilityCause, Cores, CpuUsage, GuestKind, MemoryNeed, Mib, NodeName, Power, PressureGauge,
     Reading, Resource, VmId, VmView,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::container::ContainerMemory;
-use vm_autoscale_pve::{Cgroup, ContainerCgroup, HaltPolling, QemuProcess, VmConfig, pmxcfs, qmp};
+use vm_autoscale_pve::{Cgroup, ContainerCgroup, HaltPolling, QemuProcess, pmxcfs, qmp};
 
 /// The number of guests that are read at the same time.
 const AT_A_TIME: usize = 8;

@@ -4,7 +4,8 @@
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Finding, NodeName, Subject, VmId};
-use vm_autoscale_pve::{Members, VmConfig, VmList, ladder, pmxcfs};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::{Members, VmList, pmxcfs};
 
 /// One sentence for each item. VMs for which `examined` is true are omitted, because `doctor` reports them separately.
 /// Blocks.
@@ -45,7 +46,7 @@ pub fn unreadable_items(
         Err(e) => all.push(of_node(e.to_string())),
     }
     // Values of this node for which the agent uses a cautious substitute.
-    if let Err(e) = ladder::host_address_bits(layout) {
+    if let Err(e) = vm_autoscale_pve::hardware::host_address_bits(layout) {
         all.push(of_node(format!(
             "the address bits of the node's CPUs are unknown, so 36 bits are assumed, which limits DIMMs to 32 GiB: {e}"
         )));

@@ -15,17 +15,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use vm_autoscale_methods::method_states;
-use vm_autoscale_model::ticks::{NORMAL_INTERVAL, has_little_memory};
-use vm_autoscale_model::visits::ASK_ANYWAY;
 use vm_autoscale_model::{
     Balloon, Capabilities, Capability, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib,
     Moment, NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
 };
-use vm_autoscale_pve::ladder::DimmLimits;
+use vm_autoscale_options::TargetSize;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::ladder::DimmLimits;
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::VcpuThread;
 use vm_autoscale_pve::qmp::{Answers, LastFetch, Polling, Questions, Status};
-use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
+use vm_autoscale_pve::{GuestResources, Running, capabilities};
+use vm_autoscale_schedule::ticks::{NORMAL_INTERVAL, has_little_memory};
+use vm_autoscale_schedule::visits::ASK_ANYWAY;
 
 use super::clock::TimePoint;
 use super::guest::{self, GuestSystem, StatsTracker};
@@ -58,7 +60,7 @@ pub(super) struct VmTracker {
     pid: Option<u32>,
     /// The last answers of QEMU with their time, or the reason why there are none.
     answers: Option<(Moment, Result<Answers, String>)>,
-    /// The time by which they count as newer, because the guest was [quiet](vm_autoscale_model::visits::Visits::is_quiet).
+    /// The time by which they count as newer, because the guest was [quiet](vm_autoscale_schedule::visits::Visits::is_quiet).
     renewed_by: Duration,
     /// The time at which QEMU last told the sizes themselves; `None` if somebody may have changed them since.
     sizes_read: Option<Moment>,
@@ -75,7 +77,7 @@ pub(super) struct VmTracker {
     /// The start of the running fetch, and the result of the last one.
     fetch_began: Option<Instant>,
     last_fetch: Option<LastFetch>,
-    /// Whether the guest gets [visits](vm_autoscale_model::visits), because the agent would give it more memory for a rise.
+    /// Whether the guest gets [visits](vm_autoscale_schedule::visits), because the agent would give it more memory for a rise.
     pub(super) is_visited: bool,
     /// Whether the agent is working on the virtio-mem device.
     pub(super) is_plugging: bool,

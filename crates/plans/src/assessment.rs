@@ -10,10 +10,9 @@ use vm_autoscale_model::{
     VmSettings,
 };
 use vm_autoscale_observe::Inspection;
+use vm_autoscale_options::advice::resize::size_of;
+use vm_autoscale_options::{Hotplug, Methods};
 use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges};
-use vm_autoscale_pve::advice::resize::size_of;
-use vm_autoscale_pve::guest_agent::has_guest_agent;
-use vm_autoscale_pve::{Hotplug, Methods};
 
 use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach};
 
@@ -105,7 +104,7 @@ impl Assessment {
             && let Some(failed) = failed_plug
         {
             let why = failed.fault.to_string();
-            let can_visit = has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus();
+            let can_visit = guest.config.has_guest_agent() && own.guest_agent.onlines_vcpus();
             let stays_offline = failed.fault == PlugFault::Offline && !can_visit;
             hindrances.push((
                 Resource::Memory,
@@ -137,7 +136,7 @@ impl Assessment {
             configured: &guest.configured,
             next: adviser.next,
             has_own_limits,
-            onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
+            onlines_vcpus: guest.config.has_guest_agent() && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: hindrances,
             has_failed_plug: failed_plug.is_some_and(|it| it.fault != PlugFault::Untested),

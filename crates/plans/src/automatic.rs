@@ -9,9 +9,9 @@ use std::time::Duration;
 use vm_autoscale_model::{
     ConfiguredOptions, CpuMethod, MemoryMethod, Method, Moment, Resource, VmSettings,
 };
+use vm_autoscale_options::Advice;
+use vm_autoscale_options::advice::resize::size_of;
 use vm_autoscale_preparation::{PreparedRange, Ranges};
-use vm_autoscale_pve::Advice;
-use vm_autoscale_pve::advice::resize::size_of;
 
 use crate::reach::top;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{MakeRoomRequest, MemoryAccount, Mib, Power, VmId};
 use vm_autoscale_observe::Readings;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 /// The time for which `make-room` holds memory. It covers the reclaiming, and an admin who then starts the guest by hand.
 pub const HELD_FOR_START: Duration = Duration::from_secs(300);

@@ -3,9 +3,10 @@
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
 use vm_autoscale_model::{Candidate, GuestKind, MemoryAccount, Mib, Resource, Selection, Settings};
 use vm_autoscale_observe::{ContainerReadings, VmReadings};
+use vm_autoscale_options::start_rules::ANY_NODE;
+use vm_autoscale_options::{StartNode, StartNodes};
 use vm_autoscale_preparation::{Circumstances, OldCores};
-use vm_autoscale_pve::start_rules::ANY_NODE;
-use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
+use vm_autoscale_pve::Datacenter;
 
 use crate::Refusal;
 

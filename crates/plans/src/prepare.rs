@@ -2,15 +2,14 @@
 
 use crate::assessment::{Advised, Assessment, Automatic, Due};
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
-use vm_autoscale_model::present::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
+use vm_autoscale_model::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
     AdminLimits, CpuMethod, DeflateOnOom, DimmsUndone, GrowthRange, GuestKind, Prepared, Start,
     VirtioMemChange, VmId, VmSettings,
 };
+use vm_autoscale_options::advice::{DeviceChange, deflation, terraform};
+use vm_autoscale_options::{Advice, Hotplug, VmConfig, read_notes, set_command};
 use vm_autoscale_preparation::Change;
-use vm_autoscale_pve::advice::{DeviceChange, deflation, terraform};
-use vm_autoscale_pve::guest_agent::has_guest_agent;
-use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
 use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult, ceiling, writing};
 
@@ -325,7 +324,7 @@ fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
         CpuMethod::Cpulimit => vec![format!("With a CPU limit, {CPU_LIMIT_COSTS}.")],
         CpuMethod::Off => Vec::new(),
         _ if !plugs => Vec::new(),
-        _ if has_guest_agent(prepared) && own.guest_agent.onlines_vcpus() => {
+        _ if prepared.has_guest_agent() && own.guest_agent.onlines_vcpus() => {
             vec![
                 "The guest agent brings new vCPUs online; `guest_agent: off` prevents that."
                     .to_owned(),

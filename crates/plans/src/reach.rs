@@ -7,8 +7,8 @@ use vm_autoscale_model::{
     Resource, ScalingRange, Span, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
-use vm_autoscale_pve::Hotplug;
-use vm_autoscale_pve::advice::resize::size_of;
+use vm_autoscale_options::Hotplug;
+use vm_autoscale_options::advice::resize::size_of;
 
 /// What the reach of a guest depends on.
 pub(super) struct Guest<'a> {

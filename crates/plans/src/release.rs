@@ -15,7 +15,7 @@ use vm_autoscale_model::{
     ReleaseWarning, Released, Selection, Settings, SizeOption, VmId, pressure_margin,
 };
 use vm_autoscale_observe::VmReadings;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::state_volume::StateVolume;
 
 use crate::{FileEdit, GuestCommand, Inputs, MemoryWait, Plan, Refusal, Step, StepResult, writing};

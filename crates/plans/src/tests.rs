@@ -22,10 +22,11 @@ use vm_autoscale_model::{
     Resource, Settings, Size, SizesSet, VmId,
 };
 use vm_autoscale_observe::VmReadings;
+use vm_autoscale_options::config_file::ConfigLines;
+use vm_autoscale_options::{StartNode, StartNodes};
 use vm_autoscale_preparation::{Record, Resize};
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::Datacenter;
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
-use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
 use super::*;
 

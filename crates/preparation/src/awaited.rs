@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Preparation;
 use vm_autoscale_model::Resource;
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::config_file::ConfigLines;
 
 /// The options that give a resource its range.
 const fn options(resource: Resource) -> &'static [&'static str] {

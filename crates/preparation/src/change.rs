@@ -11,9 +11,9 @@ use crate::line::Line;
 use crate::record::{ForClones, Intent, Record, Written};
 use crate::{Preparation, Ranges, is_of};
 use vm_autoscale_model::{GuestKind, Resource, Setting, SizeOption, SizeValue};
-use vm_autoscale_pve::advice::{deflation, resize as rules};
-use vm_autoscale_pve::config_file::ConfigLines;
-use vm_autoscale_pve::{OwnArgs, VmConfig, start_rules};
+use vm_autoscale_options::advice::{deflation, resize as rules};
+use vm_autoscale_options::config_file::ConfigLines;
+use vm_autoscale_options::{OwnArgs, VmConfig, start_rules};
 
 /// What a new size does to a running VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

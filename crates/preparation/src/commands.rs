@@ -6,9 +6,9 @@ use crate::Preparation;
 use crate::change::{Change, Timing};
 use crate::record::PreparedOption;
 use vm_autoscale_model::{Resource, SizeOption, Undone};
-use vm_autoscale_pve::advice::hotplug_words;
-use vm_autoscale_pve::vcpu_slots::Filling;
-use vm_autoscale_pve::{Advice, Hotplug, OwnArgs, VmConfig};
+use vm_autoscale_options::advice::hotplug_words;
+use vm_autoscale_options::vcpu_slots::Filling;
+use vm_autoscale_options::{Advice, Hotplug, OwnArgs, VmConfig};
 
 const HOTPLUG: &str = "hotplug";
 

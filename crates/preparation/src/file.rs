@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use vm_autoscale_model::{
     Amount, ConfiguredOptions, GuestKind, Resource, Setting, SizeOption, SizeValue,
 };
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::advice::resize::{self as rules, size_of};
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::advice::resize as rules;
+use vm_autoscale_options::advice::resize::size_of;
+use vm_autoscale_options::config_file::ConfigLines;
 
 /// The options of one resource as text; `None` means that an option is not set.
 pub(crate) type Values = BTreeMap<SizeOption, Option<String>>;

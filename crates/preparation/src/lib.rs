@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use line::Line;
 use record::PreparedOption;
 use vm_autoscale_model::{AdminLimits, Identity, Resource, SizeOption, VmId};
-use vm_autoscale_pve::OwnArgs;
+use vm_autoscale_options::OwnArgs;
 
 pub use change::{Applied, Change};
 pub use file::GuestFile;

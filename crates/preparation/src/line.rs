@@ -122,7 +122,7 @@ fn overwritten(file: &GuestFile<'_>, part: &str) -> Option<Layers> {
             let lines = values.iter().filter_map(|(option, value)| {
                 Some(format!("{}: {}\n", option.name(), value.as_ref()?))
             });
-            let config = vm_autoscale_pve::VmConfig::parse(&lines.collect::<String>());
+            let config = vm_autoscale_options::VmConfig::parse(&lines.collect::<String>());
             config.problems.is_empty()
         })
         && file.ceiling(&plain) <= file.ceiling(&written)

@@ -8,7 +8,7 @@ use crate::change::{Change, Timing, start_fault};
 use crate::file::{agree, option_named, resource_of};
 use crate::{OldCores, Preparation, Source};
 use vm_autoscale_model::{Mib, Resource, SizeOption, VmId};
-use vm_autoscale_pve::{Hotplug, StartNode, VmConfig, start_rules, vcpu_slots, virtio_mem};
+use vm_autoscale_options::{Hotplug, StartNode, VmConfig, start_rules, vcpu_slots, virtio_mem};
 
 /// What the check depends on beside the files.
 #[derive(Debug, Clone, Copy)]

@@ -9,9 +9,9 @@ use crate::file::{Values, agree, are_same, number, options, text, top};
 use crate::record::{Layers, PreparedOption};
 use crate::{Circumstances, Preparation, Repair};
 use vm_autoscale_model::{Resource, SizeOption};
-use vm_autoscale_pve::Hotplug;
-use vm_autoscale_pve::advice::slots_for;
-use vm_autoscale_pve::vcpu_slots::Filling;
+use vm_autoscale_options::Hotplug;
+use vm_autoscale_options::advice::slots_for;
+use vm_autoscale_options::vcpu_slots::Filling;
 
 /// What becomes of overwritten `cores`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use crate::withheld::Withheld;
 use vm_autoscale_model::{
     AdminLimits, Amount, Format, Method, Moment, Resource, SizeOption, SizeValue, Stored, VmId,
 };
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::config_file::ConfigLines;
 
 /// The stored record of one guest.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

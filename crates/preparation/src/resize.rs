@@ -6,8 +6,8 @@ use crate::record::{Layers, SizeChange};
 use crate::{Preparation, is_of};
 use vm_autoscale_model::report::{Resized, Rightsized};
 use vm_autoscale_model::{Amount, GuestKind, Moment, Resource, SizeOption};
-use vm_autoscale_pve::StartNodes;
-use vm_autoscale_pve::advice::resize as rules;
+use vm_autoscale_options::StartNodes;
+use vm_autoscale_options::advice::resize as rules;
 
 /// The requested change of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use crate::Preparation;
 use crate::file::{Values, number, options};
 use crate::record::Layers;
 use vm_autoscale_model::{Amount, BeforePrepare, ConfiguredOptions, Mib, Resource, SizeOption};
-use vm_autoscale_pve::advice::resize::size_of;
-use vm_autoscale_pve::vcpu_slots::Filling;
+use vm_autoscale_options::advice::resize::size_of;
+use vm_autoscale_options::vcpu_slots::Filling;
 
 impl Preparation<'_> {
     /// The configured values of `resource` at the next start.
@@ -48,7 +48,7 @@ impl Preparation<'_> {
             });
         let configs = [file.config, file.config.next()];
         let has_filled_slots = |config: &&_| {
-            vm_autoscale_pve::VmConfig::slots_with(config, Filling::All)
+            vm_autoscale_options::VmConfig::slots_with(config, Filling::All)
                 == Some(configured.max_vcpus)
         };
         let is_own_limit = Self::is_own_limit(configured.cpulimit, &configs);

@@ -4,8 +4,8 @@ use crate::change::Change;
 use crate::file::{parse, text};
 use crate::{Preparation, Repair};
 use vm_autoscale_model::{Cores, Resource, SizeOption};
-use vm_autoscale_pve::vcpu_slots::{Conflict, Filling, conflict};
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::vcpu_slots::{Conflict, Filling, conflict};
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 const CPULIMIT: &str = SizeOption::Cpulimit.name();
 const VCPUS: &str = SizeOption::Vcpus.name();

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{Preparation, Record};
-use vm_autoscale_pve::OwnArgs;
-use vm_autoscale_pve::advice::deflation;
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::OwnArgs;
+use vm_autoscale_options::advice::deflation;
+use vm_autoscale_options::config_file::ConfigLines;
 
 /// The pending values that were taken out.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

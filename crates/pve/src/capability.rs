@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::advice::{Methods, StartNodes, advice_for, hotplug_by_hand};
-use super::config_file::{Hotplug, VmConfig};
-use super::ladder::{DimmLimits, Ladder};
 use super::qmp::Answers;
-use super::virtio_mem;
 use vm_autoscale_model::{
     Amount, Capabilities, Capability, CapabilityCause, Cores, Mib, Moment, Setting,
 };
+use vm_autoscale_options::TargetSize;
+use vm_autoscale_options::advice::{Methods, StartNodes, advice_for, hotplug_by_hand};
+use vm_autoscale_options::config_file::{Hotplug, VmConfig};
+use vm_autoscale_options::ladder::{DimmLimits, Ladder};
+use vm_autoscale_options::virtio_mem;
 
 /// Proxmox VE makes QEMU poll the guest every 2 s (QemuServer.pm: vm_start_nolock). After five missed polls, the
 /// balloon driver counts as not responding.
@@ -32,15 +33,6 @@ pub struct Running<'a> {
     pub vcpus: Option<u32>,
     pub now: Moment,
     pub dimm_limits: DimmLimits,
-}
-
-/// The largest size that the VM should be able to reach. The advised options depend on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TargetSize {
-    pub cpu: Cores,
-    pub memory: Mib,
-    /// The number of logical CPUs of the node. Proxmox VE starts no VM with more vCPUs.
-    pub host_cpus: u32,
 }
 
 /// The capabilities of a VM's methods. `wish` is the largest size that the administrator allows.

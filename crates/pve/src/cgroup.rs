@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::VmConfig;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CounterFile, ReadError, parse_stalled};
 use vm_autoscale_model::{Cores, Mib, VmId, lock};
+use vm_autoscale_options::VmConfig;
 
 /// A VM's control group. If the VM does not run, its readings fail with an error for which [`ReadError::is_missing`] is
 /// true. Files that are read repeatedly stay open.

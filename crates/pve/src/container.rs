@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::cgroup::{Cgroup, missing_content, value_of, values_of};
-use super::config_file::cpu_count;
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::{read_counters, read_text};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Mib, VmId, gap_above};
+use vm_autoscale_options::config_file::cpu_count;
 
 const MIB: u64 = 1 << 20;
 /// A number of pages (4 MiB). If the kernel rereads more dropped pages than this, the container uses its file cache.

@@ -6,11 +6,11 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::config_file::VmConfig;
 use super::pmxcfs::{self, PmxcfsError};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Candidate, GuestSize, Membership, Select, VmId, has_excluding_tag};
+use vm_autoscale_options::config_file::VmConfig;
 
 /// The resource pools of VMs, and the rules for tags.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -20,11 +20,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{VmConfig, pmxcfs, qmp};
+use super::{pmxcfs, qmp};
 use session::Session;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestKind, Mib, NodeName, Resource, VmId, lock};
+use vm_autoscale_options::VmConfig;
 
 /// The time without visits after a time-out. It doubles with each further one: a guest that boots answers soon, and a
 /// guest without an agent never does.
@@ -95,11 +96,6 @@ impl Plugged {
             Self::Memory => true,
         }
     }
-}
-
-/// Whether `config` is that of a VM with a guest agent that runs Linux, or may do so.
-pub fn has_guest_agent(config: &VmConfig) -> bool {
-    config.agent && (config.is_linux() || config.has_unknown_system())
 }
 
 /// The guest agents of a node. Clones share the list of those that do not answer.
@@ -230,7 +226,7 @@ impl GuestAgents {
         if let Some(problem) = config.problems.first() {
             return Err(GuestAgentError::unreachable(problem));
         }
-        if !has_guest_agent(&config) {
+        if !config.has_guest_agent() {
             return Err(GuestAgentError::Unsuitable);
         }
         let is_free = match config.lock.as_deref() {

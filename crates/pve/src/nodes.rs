@@ -81,7 +81,7 @@ pub fn guest_power(statuses: &str, vm: VmId) -> Option<Power> {
 
 /// Parses a node's line of `.rrd`. The key is `pve-node-9.0/NAME`, before Proxmox VE 9 `pve2-node/NAME`. Later versions
 /// only append columns (pvestatd.pm: generate_rrd_string).
-pub(crate) fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
+pub fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
     let (key, fields) = line.split_once(':')?;
     let (family, name) = key.split_once('/')?;
     if family != "pve2-node" && !family.starts_with("pve-node-") {

@@ -6,7 +6,7 @@ use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;
 
 /// The first three numbers of the installed version of `package`. Blocks.
-pub(crate) fn version(layout: &Layout, package: &str) -> Option<[u32; 3]> {
+pub fn version(layout: &Layout, package: &str) -> Option<[u32; 3]> {
     let mut is_package = false;
     let mut version = Vec::<u32>::new();
     let read = read_lines(&layout.root().join("var/lib/dpkg/status"), |line| {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use procfs::{FromRead, Uptime};
 
-use super::Launch;
 use vm_autoscale_host::file::{read_bytes, read_counters, unless_missing};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CounterFile, ReadError};
 use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_options::Launch;
 
 /// The QEMU process of a VM, found by its pid file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::command;
 use super::error::{Cause, CommandError, check};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Setting, VmId, sanitize};
+use vm_autoscale_model::{VmId, sanitize};
 
 /// The timeouts and retries of commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -259,12 +259,6 @@ impl Tries {
         self.pause = pause.saturating_mul(2);
         Some(pause)
     }
-}
-
-/// The command line with which an admin gives `vm` the settings `set`.
-pub fn set_command(vm: VmId, set: &[Setting]) -> String {
-    let words = set.iter().map(|s| format!(" --{} {}", s.option, s.value));
-    format!("qm set {vm}{}", words.collect::<String>())
 }
 
 #[cfg(test)]

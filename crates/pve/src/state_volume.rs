@@ -5,11 +5,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::config_file::ConfigLines;
+use crate::command;
 use crate::error::{CommandError, check};
-use crate::{VmConfig, command};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::config_file::ConfigLines;
 
 /// The space that Proxmox VE adds for the state of devices.
 const DEVICES: Mib = Mib(500);

@@ -21,7 +21,7 @@ pub use tail::{EventCursor, InvalidEventId, NewEvents, end, since};
 use super::{HourlyWarnings, ProblemTracker, VmState};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_lines;
-use vm_autoscale_model::present::counted;
+use vm_autoscale_model::counted;
 use vm_autoscale_model::{ChangeResult, DecodeError, Event, EventKind, Resource, Stored, VmId};
 
 /// The size limit of one file: about 20,000 events. Both files together contain up to twice as many.

@@ -22,6 +22,7 @@ use vm_autoscale_model::{
     OpenWindow, Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SizeBound,
     SmallCache, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
+use vm_autoscale_present::next_change_of;
 
 pub use recommendation::Recommendation;
 
@@ -474,7 +475,7 @@ impl ResourceState {
             recommended: verdict.recommended,
             why: verdict.reason.sentence(kind, None),
             reason: verdict.reason.clone(),
-            acts_when: verdict.acts_when(kind, at),
+            acts_when: next_change_of(verdict, kind, at),
             outlook: verdict.outlook.clone(),
             peaks: verdict.peaks.clone(),
             small_cache: verdict.small_cache,

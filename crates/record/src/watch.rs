@@ -12,12 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vm_autoscale_model::failover::FailoverRisk;
-use vm_autoscale_model::present;
 use vm_autoscale_model::report::{GuestNeed, NeedReport};
 use vm_autoscale_model::{
     Event, EventKind, Hold, Moment, Plan, Problem, ProblemEnd, ProgramAnswer, Reason, Resource,
     Selection, Settings, Snapshot, Verdict, VmId, VmRef, VmView,
 };
+use vm_autoscale_present as present;
+use vm_autoscale_present::rightsize_problem;
+use vm_autoscale_present::way_to_grow;
 
 use super::state::LastingProblem;
 use absence::{Absence, absence};
@@ -418,7 +420,7 @@ impl ProblemTracker {
         // Problems of single VMs.
         let report = self.report.as_deref();
         for guest in report.iter().flat_map(|report| &report.guests) {
-            if let Some(why) = guest.rightsize_problem(now) {
+            if let Some(why) = rightsize_problem(guest, now) {
                 let vm = self.unmanaged(guest.vmid);
                 degraded(Problem::Rightsized(guest.vmid), Some(vm), why);
             }
@@ -449,7 +451,7 @@ impl ProblemTracker {
         for verdict in &plan.verdicts {
             if verdict.leaves_vcpus_offline {
                 let is_windows = snapshot.vms.get(&verdict.vm).is_some_and(VmView::is_windows);
-                let why = present::offline_vcpus(verdict.vm, is_windows);
+                let why = vm_autoscale_model::offline_vcpus(verdict.vm, is_windows);
                 degraded(Problem::OfflineVcpus(verdict.vm), vm_ref(verdict.vm), why);
             }
             if let Some(why) = present::kept_small(kind(verdict.vm), verdict) {
@@ -543,7 +545,7 @@ fn problem<'a>(
     let vm = verdict.vm;
     let resource = verdict.resource;
     let why = match verdict.reason {
-        Reason::AtMax { .. } | Reason::AtCeiling { .. } => verdict.way_to_grow(assessed()),
+        Reason::AtMax { .. } | Reason::AtCeiling { .. } => way_to_grow(verdict, assessed()),
         Reason::VcpusFollowMemory { .. } => {
             return Some(shortage(Problem::VcpusLackMemory(vm), verdict, assessed()));
         }

@@ -8,16 +8,16 @@ use super::judge::{Observed, Sizes};
 use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
-use vm_autoscale_model::present::{CONFIG_FILE, range_section};
 use vm_autoscale_model::report::{
     GrowthStep, GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, SizeVerdict,
 };
+use vm_autoscale_model::{CONFIG_FILE, range_section};
 use vm_autoscale_model::{
     Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power, Resource,
     Settings, VmId, VmSettings,
 };
 use vm_autoscale_observe::GuestReading;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 /// The options whose pending values change the size of a guest, or its methods.
 const SIZE_OPTIONS: [&str; 8] =

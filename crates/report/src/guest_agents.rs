@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use vm_autoscale_model::{Candidate, Mib, Power, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::Datacenter;
-use vm_autoscale_pve::guest_agent::{GuestAgents, has_guest_agent};
+use vm_autoscale_pve::guest_agent::GuestAgents;
 
 /// The number of guest agents that are asked at the same time.
 const AT_A_TIME: usize = 16;
@@ -39,7 +39,7 @@ fn lacks_need(reading: &GuestReading) -> bool {
     let config = reading.guest.valid_config();
     reading.power == Power::Running
         && reading.memory_need.is_err()
-        && config.is_ok_and(|config| has_guest_agent(config))
+        && config.is_ok_and(|config| config.has_guest_agent())
 }
 
 /// The readings of the `allowed` VMs that lack a need. The others that lack one get a hint.

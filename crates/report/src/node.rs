@@ -8,8 +8,10 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_model::report::Rightsized;
 use vm_autoscale_model::{ConfiguredOptions, Mib, Moment, NodeName, UserSettings, VmId};
-use vm_autoscale_pve::ladder::DimmLimits;
-use vm_autoscale_pve::{Datacenter, StartNode, nodes, rrd};
+use vm_autoscale_options::StartNode;
+use vm_autoscale_options::ladder::DimmLimits;
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{Datacenter, nodes, rrd};
 
 /// A value that cannot be read is `None` or empty.
 #[derive(Debug, Default)]
@@ -59,7 +61,7 @@ impl NodeFacts {
         Self {
             cpus,
             memory: NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total),
-            dimms: DimmLimits::read(layout),
+            dimms: hardware::dimm_limits(layout),
             fewest_cpus: others.and_then(|others| {
                 others.into_values().map(|status| Some(status?.cpus)).chain([cpus]).min()?
             }),

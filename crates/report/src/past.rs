@@ -13,8 +13,9 @@ use vm_autoscale_host::pools;
 use vm_autoscale_model::report::{DaysOfData, PressureEvent, PressureKind};
 use vm_autoscale_model::{Cores, GuestKind, Moment, NodeName, Power, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::Pvesh;
 use vm_autoscale_pve::rrd::{self, CpuRecord, RECORDED, RrdcachedError};
-use vm_autoscale_pve::{Pvesh, VmConfig};
 
 /// The samples are preferred if they cover this fraction of the records: they know the CPU limit, and leave backups out.
 const ENOUGH_SAMPLES: f64 = 0.9;

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{GuestSize, VmId, has_excluding_tag};
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::pmxcfs::{self, PmxcfsError};
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList};
+use vm_autoscale_pve::{Datacenter, VmList};
 
 /// The sizes of those `guests` that have the tag. A guest whose files cannot be read is left out. Blocks.
 pub fn tagged_sizes(layout: &Layout, guests: &[VmId]) -> BTreeMap<VmId, GuestSize> {

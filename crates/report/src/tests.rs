@@ -19,8 +19,8 @@ use vm_autoscale_model::report::{
 };
 use vm_autoscale_model::{ConfiguredOptions, Cores, Mib, Moment, Power, Settings};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::ladder::DimmLimits;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::ladder::DimmLimits;
 
 const QUARTER: Duration = Duration::from_secs(900);
 const WEEK: u32 = 7 * 96;

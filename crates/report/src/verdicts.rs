@@ -15,7 +15,7 @@ use vm_autoscale_model::{
     MemoryAccount, Moment, Power, Resource, Settings, Snapshot, VmId, sufficient_size,
 };
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 /// The time between two assessments of all guests. Each reads a month of every guest.
 const ALL_EVERY: Duration = Duration::from_secs(3600);

@@ -3,12 +3,13 @@
 use strum::VariantArray;
 
 use super::judge::{IDLE_CORES, TIGHT};
-use vm_autoscale_model::present::{FREE_MEMORY_ON_NODE, counted};
+use vm_autoscale_model::counted;
 use vm_autoscale_model::report::{
     DaysOfData, GuestNeed, NeedReport, NoAdvice, PressureEvent, PressureKind, ResourceNeed,
     SizeVerdict,
 };
 use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Resource};
+use vm_autoscale_present::FREE_MEMORY_ON_NODE;
 
 /// The most starved guests that the summary names.
 const NAMED: usize = 3;

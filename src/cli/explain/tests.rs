@@ -170,7 +170,7 @@ fn a_scale_up_for_the_page_cache_is_explained_by_its_rule_also_at_a_limit() {
 #[test]
 fn the_first_lines_compare_with_the_configured_size_and_name_only_a_known_cause() {
     let lines = |vm: &VmState, config: &str| {
-        let options = vm_autoscale_pve::VmConfig::parse(config).configured_options();
+        let options = vm_autoscale_options::VmConfig::parse(config).configured_options();
         size::lines(
             vm,
             Some(&size::Configured { options, overhead: vm_autoscale_model::Mib::ZERO }),

@@ -2,7 +2,7 @@
 
 use crate::cli::table::{Cell, Table, terminal_width, wrapped};
 use vm_autoscale_history::{CustomerKey, Ledger, Total};
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::span;
 use vm_autoscale_model::{Command, Event, EventKind};
 
 /// The heading, the customers or the lines, and the notes.

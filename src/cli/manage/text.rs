@@ -3,7 +3,8 @@
 use super::ManagedGuests;
 use crate::cli::prepare::text::shared_notes;
 use vm_autoscale_api::text::managed::{ids, is_pending, undo};
-use vm_autoscale_model::present::{counted, power_cycle_due};
+use vm_autoscale_model::counted;
+use vm_autoscale_present::power_cycle_due;
 
 pub(super) fn summary(result: &ManagedGuests) -> String {
     let guests = &result.guests;

@@ -8,8 +8,9 @@ use crate::cli::table::{Table, terminal_width};
 use crate::cli::words::{number, ranges};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_api::text::prepared::{self, additions, gain, remarks, waits};
-use vm_autoscale_model::present::{counted, how_to_begin, power_cycle_due};
 use vm_autoscale_model::{Amount, Span, Start, VmId};
+use vm_autoscale_model::{counted, how_to_begin};
+use vm_autoscale_present::power_cycle_due;
 
 pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
     let mut text = prepared::text(args.flags(), prepared);

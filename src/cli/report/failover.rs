@@ -20,7 +20,7 @@ pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_
     report.set_overcommit(node, read_state(layout).ok().and_then(|state| state.host.capacity));
     let root = layout.clone();
     let now = report.at;
-    let answer = etc_pve::with_deadline(move || crate::failover::answer(&root, now));
+    let answer = etc_pve::with_deadline(move || vm_autoscale_failover::answer(&root, now));
     let failover = match answer.and_then(|answer| answer) {
         Ok(failover) => failover,
         Err(why) => {
@@ -70,7 +70,7 @@ fn table(failover: &Failover) -> String {
         format!("{BOLD}Can I lose a node?\n{node:<width$}  {ha:<ha_width$}  {all}{BOLD:#}\n");
     for loss in &failover.nodes {
         let ha = cell(&loss.ha, ha_width);
-        let reason = [&loss.ha, &loss.all].into_iter().find_map(Takeover::reason);
+        let reason = [&loss.ha, &loss.all].into_iter().find_map(vm_autoscale_failover::reason);
         let offline = (!loss.online).then(|| "is offline".to_owned());
         let remark = offline.into_iter().chain(reason).collect::<Vec<_>>().join("; ");
         let all = if remark.is_empty() {

@@ -1,7 +1,7 @@
 //! The column NEXT STEP: what the agent does next with a guest, or what prevents it.
 
 use crate::cli::words::{self, Tone};
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::span;
 use vm_autoscale_model::{Amount, Moment, Problem, Reason, Resource, ScalingRange};
 use vm_autoscale_record::{ResourceState, State, VmState};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use vm_autoscale_model::present::{guests_named, power_cycle_step, shared_texts, stay_released};
 use vm_autoscale_model::{GuestKind, VmId};
+use vm_autoscale_present::{guests_named, power_cycle_step, shared_texts, stay_released};
 use vm_autoscale_record::{ReducedCopy, State, VmState};
 
 /// The options that change the sizes or the methods of a VM.

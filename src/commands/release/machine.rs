@@ -27,12 +27,12 @@ use vm_autoscale_api::{
     ApiProblem, Cancelled, CommandResult, ProblemCode, ReleaseRequested, Waiting,
 };
 use vm_autoscale_cluster::ReleaseRequest;
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
     Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Moment, NodeName, Stored,
     VmId, sanitize,
 };
 use vm_autoscale_plans::MemoryWait;
+use vm_autoscale_present::detail;
 use vm_autoscale_record::without_numbers;
 
 /// The pause before the second attempt. It doubles with each attempt, up to [`LONGEST_PAUSE`].

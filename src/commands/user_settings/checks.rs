@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::CONFIG_FILE;
+use vm_autoscale_model::CONFIG_FILE;
 use vm_autoscale_model::{
     Allow, AllowedLimits, Amount, Cores, GuestKind, LONGEST_HINT, Mib, Moment, NodeName, Reason,
     RequestedLimits, Resource, Span, VmId,

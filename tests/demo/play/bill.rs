@@ -9,7 +9,7 @@ use vm_autoscale_history::{Guest, LEDGER_FILE, PastGuest, write_past_ledger};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Moment, Zone};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::fleet;
 use pve_sim::node::scenario::Scenario;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use pve_sim::node::scenario::{Load, Scenario};
 

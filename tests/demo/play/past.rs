@@ -10,7 +10,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_loads::{self as loads, DAY, Point, Shape};
 use vm_autoscale_model::{GuestKind, Mib, Moment, VmId};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use pve_sim::node::scenario::{Curve, Load, Scenario};
 

@@ -10,14 +10,14 @@ use vm_autoscale_cluster::{
 };
 use vm_autoscale_decide::{self as decide, Learned, VmLearned};
 use vm_autoscale_methods::method_states;
-use vm_autoscale_model::ticks::{Schedule, VirtualRunner};
 use vm_autoscale_model::{
     Amount, Balloon, Capabilities, Capability, Change, ChangeResult, Cores, CpuSample, CpuUsage,
     CpuView, Day, HostView, Membership, MemoryView, Mib, Moment, NodeName, Outcome, Power, Reading,
     Resource, Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_observe::{DaemonInputs, Readings};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_schedule::ticks::{Schedule, VirtualRunner};
 
 use crate::handle::Handle;
 use crate::world::{NODES, World};

@@ -11,7 +11,7 @@ use vm_autoscale_model::{
     Amount, Change, ChangeResult, Method, Moment, NodeName, Outcome, Reading, Reason, Source, VmId,
     VmName, VmPresence,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use crate::agent::CPU;
 use crate::cluster_fs;

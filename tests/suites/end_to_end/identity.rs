@@ -1,7 +1,7 @@
 //! The `uid` that Proxmox VE 9.3 gives to each guest.
 
 use rusqlite::Connection;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use crate::containers::guest_state;
 use crate::hand::decides;

@@ -1,7 +1,7 @@
 //! The configuration that the agent leaves must also be right after a power cycle, and together with pending values.
 
 use serde_json::json;
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::config_file::ConfigLines;
 
 use crate::containers::memory;
 use crate::half_done::{first_outcome, scale};

@@ -1,6 +1,6 @@
 //! A prepared VM starts with what a plain one would have, also right after an edit, as a clone, and after a hibernation.
 
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use crate::support::scenario::Curve;
 use crate::support::virtio_mem::stock;

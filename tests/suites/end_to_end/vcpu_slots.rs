@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use crate::support::command::Command;
 use crate::support::scenario::OtherSpec;

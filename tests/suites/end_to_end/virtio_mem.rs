@@ -2,8 +2,8 @@
 
 use nix::sys::signal::Signal;
 use vm_autoscale_model::Mib;
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::virtio_mem::{Device, USUAL_ADDRESS_BITS};
 
 use crate::support::scenario::Curve;
 use crate::support::virtio_mem::{FILE, stock};
@@ -20,7 +20,7 @@ pub(crate) fn reload(node: &Node, daemon: &Daemon, file: &str) {
 
 /// The value of `option` at the next start of VM 101.
 fn next(node: &Node, option: &str) -> Option<String> {
-    let lines = vm_autoscale_pve::config_file::ConfigLines::new(&node.conf(101));
+    let lines = vm_autoscale_options::config_file::ConfigLines::new(&node.conf(101));
     lines.at_next_start(option).map(str::to_owned)
 }
 

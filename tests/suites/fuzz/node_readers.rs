@@ -9,9 +9,9 @@ use vm_autoscale_api::access::{Access, Credential, PveDaemon, Right};
 use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_metrics as metrics;
 use vm_autoscale_model::VmId;
+use vm_autoscale_options::{Launch, VmConfig, read_notes};
 use vm_autoscale_pve::{
-    Cgroup, ContainerCgroup, Datacenter, GuestResources, Launch, Members, RrdPoint, VmConfig,
-    VmList, ladder, nodes, qmp, read_notes,
+    Cgroup, ContainerCgroup, Datacenter, GuestResources, Members, RrdPoint, VmList, nodes, qmp,
 };
 
 use super::Root;
@@ -95,7 +95,7 @@ pub(super) fn read_kernel(data: &[u8]) {
     let _ = black_box(NodeMemory::read(&root.layout.proc()));
     let group = Cgroup::new(&root.layout, vm);
     let _ = black_box((group.cpu_stat(), group.cpu_limit(), group.memory(), group.swapped()));
-    let _ = black_box(ladder::host_address_bits(&root.layout));
+    let _ = black_box(vm_autoscale_pve::hardware::host_address_bits(&root.layout));
     read_container(&root, data);
 }
 

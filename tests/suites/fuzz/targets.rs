@@ -23,7 +23,8 @@ use vm_autoscale_model::{
     VmId, VmPresence,
 };
 use vm_autoscale_notify as notify;
-use vm_autoscale_pve::{VmConfig, dialog};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::dialog;
 use vm_autoscale_record::{State, events};
 
 use vm_autoscale_import as import;

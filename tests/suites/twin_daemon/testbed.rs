@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::config_file::ConfigLines;
 use vm_autoscale_support::command::{Command as Control, HaState};
 use vm_autoscale_support::scenario::{
     Curve, GuestSpec, Load, OtherSpec, Ramp, Scenario, Statistics, VmSpec,

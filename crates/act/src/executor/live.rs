@@ -24,7 +24,8 @@ use vm_autoscale_model::{
     Amount, Change, ChangeResult, FileUpdate, GuestKind, LiveSize, Method, Mib, Outcome,
     OutcomeCause, Reading, Reason, VirtioMem, VirtioMemStep, VmId,
 };
-use vm_autoscale_pve::{VmConfig, pmxcfs, qmp};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::{pmxcfs, qmp};
 
 /// The time for which a change waits for the files. They usually answer within a millisecond; otherwise the decision
 /// stands, which has read them within the last seconds.

@@ -13,8 +13,9 @@ use vm_autoscale_cluster::{Denied, Mounted, Occasion, OwnedConfig};
 use vm_autoscale_model::{
     GuestKind, LiveSize, Method, Mib, OutcomeCause, ReleaseWarning, Setting, SizeOption, VmId,
 };
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_plans::{Step, StepResult, dimms_missing};
-use vm_autoscale_pve::{QemuProcess, VmConfig, qmp};
+use vm_autoscale_pve::{QemuProcess, qmp};
 
 impl Executor {
     /// Makes `step`, which was planned for `guest`.

@@ -132,7 +132,7 @@ async fn failover(call: &Call) -> Result<Option<Failover>, ApiProblem> {
     };
     let visible = call.visible().await?;
     let sees = |vm| visible.as_ref().is_none_or(|all| all.contains(&vm));
-    Ok(Some(Failover::clone(&failover).restricted(sees)))
+    Ok(Some(vm_autoscale_failover::restricted(Failover::clone(&failover), sees)))
 }
 
 /// Adds the answer about failover to the `report` of a cluster, for a caller who may see all its nodes.

@@ -1,9 +1,10 @@
 //! The text of `prepare`.
 
-use vm_autoscale_model::present::{VIRTIO_MEM_COSTS, power_cycle_due};
+use vm_autoscale_model::VIRTIO_MEM_COSTS;
 use vm_autoscale_model::{
     Amount, DEFLATION_ARGUMENT, DeflateOnOom, GuestKind, Prepared, Span, Start, VirtioMemChange,
 };
+use vm_autoscale_present::power_cycle_due;
 
 /// The options of the command that change its text.
 #[derive(Debug, Clone, Copy)]

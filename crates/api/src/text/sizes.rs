@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::SizesSet;
 use vm_autoscale_model::VmId;
-use vm_autoscale_model::present::{power_cycle_due, ranges};
+use vm_autoscale_present::{power_cycle_due, ranges};
 
 /// The changes of one guest. The command line has them in a table.
 pub fn text(set: &SizesSet) -> String {

@@ -16,15 +16,14 @@ use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_history::{self as history, Guest, Reader, Series};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, clock};
-use vm_autoscale_model::present::unknown_guest;
 use vm_autoscale_model::{
     ConfiguredOptions, Cores, CpuMethod, GuestKind, Mib, Moment, NodeName, Settings, VmId,
     VmSettings,
 };
-use vm_autoscale_pve::ladder::DimmLimits;
-use vm_autoscale_pve::{
-    CommandLimits, Datacenter, Pvesh, RrdPoint, StartNode, StartNodes, Timeframe, VmConfig, VmList,
-};
+use vm_autoscale_options::{StartNode, StartNodes, VmConfig};
+use vm_autoscale_present::unknown_guest;
+use vm_autoscale_pve::hardware;
+use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, RrdPoint, Timeframe, VmList};
 
 /// The number of records that are read in parallel. Each read is a Perl process that uses a second of CPU.
 const PARALLEL: usize = 4;
@@ -124,7 +123,7 @@ fn this_node(layout: &Layout) -> StartNodes {
         ceiling: None,
         here: StartNode {
             cpus: CpuTimes::read(&layout.proc()).ok().map(|times| times.cpus().floor()),
-            limits: DimmLimits::read(layout),
+            limits: hardware::dimm_limits(layout),
         },
         others: Vec::new(),
         memory: NodeMemory::read(&layout.proc()).ok().map(|memory| memory.total),

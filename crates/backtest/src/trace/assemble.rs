@@ -380,7 +380,7 @@ fn amount(resource: Resource, value: f64) -> String {
     let rounded = (value * 100.0).round() / 100.0;
     let number = if rounded < 1e15 { rounded.to_string() } else { format!("{value:.1e}") };
     match resource {
-        Resource::Cpu => vm_autoscale_model::present::counted(number, "core"),
+        Resource::Cpu => vm_autoscale_model::counted(number, "core"),
         Resource::Memory => format!("{number} MiB"),
     }
 }

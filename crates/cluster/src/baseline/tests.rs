@@ -1,6 +1,6 @@
 use super::*;
 use vm_autoscale_model::{Amount, Cores, Mib, Reason, VmName};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 const NOW: Moment = Moment::from_millis(1_800_000_000_000);
 

@@ -9,7 +9,7 @@ use granit_parser::{Event, Parser, ScalarStyle};
 use serde::de::IgnoredAny;
 
 use super::{find, sentence};
-use vm_autoscale_pve::read_notes;
+use vm_autoscale_options::read_notes;
 
 /// The longest notes that Proxmox VE accepts, in characters (QemuServer.pm: $confdesc). The file can have longer notes, but
 /// the admin could not save them again.

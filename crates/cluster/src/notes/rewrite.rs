@@ -12,7 +12,7 @@ use crate::edits::Edit;
 use crate::facts::VmFacts;
 use crate::files::{SharedFiles, config_path, container_path};
 use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, OutcomeCause, SizeOption, VmId};
-use vm_autoscale_pve::{VmConfig, read_notes};
+use vm_autoscale_options::{VmConfig, read_notes};
 
 /// The moment at which the agent writes the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]

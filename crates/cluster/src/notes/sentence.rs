@@ -37,7 +37,7 @@ pub(crate) fn with(text: &str, line: Option<&str>) -> String {
 mod tests {
     use super::*;
     use crate::notes::with_line;
-    use vm_autoscale_pve::read_notes;
+    use vm_autoscale_options::read_notes;
 
     const LINE: &str = "<!-- vm-autoscale, own settings: version=1 vcpus=2; set: vcpus=6 -->";
 

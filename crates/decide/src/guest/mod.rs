@@ -10,6 +10,7 @@ mod boot_growth;
 mod bounds;
 pub(crate) mod cache_growth;
 pub(crate) mod failover_fit;
+pub(crate) mod failover_offer;
 mod judge;
 mod lead;
 pub(crate) mod learn;

@@ -2,13 +2,13 @@
 //!
 //! The speed is what the value has risen in the last second, however close the readings are. Dividing by a shorter time would turn a
 //! program that takes 100 MiB at once into one that takes gibibytes a second. So the lead of a fast rise builds up with what the program
-//! has really taken, and each [visit](vm_autoscale_model::visits) adds to it.
+//! has really taken, and each [visit](vm_autoscale_schedule::visits) adds to it.
 
 use std::time::Duration;
 
 use crate::tuning::TUNING;
-use vm_autoscale_model::ticks::SHORT_INTERVAL;
 use vm_autoscale_model::{Moment, Size};
+use vm_autoscale_schedule::ticks::SHORT_INTERVAL;
 
 /// The need of a guest, or the used memory of the node.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]

@@ -2,6 +2,7 @@
 
 use super::*;
 use vm_autoscale_model::{Budget, BudgetUse, Consumption, Hours, Per, PeriodConsumption};
+use vm_autoscale_present::next_change_of;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -46,7 +47,8 @@ fn a_vm_whose_budget_is_used_up_does_not_grow_before_the_next_day() {
 fn the_memory_of_a_guest_under_pressure_grows_although_its_budget_is_used_up() {
     let mut harness = with_budget(per_day(1));
     let outlook =
-        harness.tick().verdicts[1].acts_when(vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
+        next_change_of(&harness.tick().verdicts[1], vm_autoscale_model::GuestKind::Qemu, NOW)
+            .unwrap();
     assert!(outlook.contains("under memory pressure"), "{outlook}");
     harness.vm(101).memory.need = memory_need(3900).map(|mut need| {
         (need.pressure, need.available) = (true, Some(Mib(96)));

@@ -2,6 +2,7 @@
 
 use super::*;
 use vm_autoscale_model::{CpuMethod, VmSettings};
+use vm_autoscale_present::next_change_of;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -267,7 +268,7 @@ fn a_vm_at_its_maximum_needs_a_power_cycle_only_if_all_its_vcpus_are_plugged() {
         harness.vm(101).cpu.usage = cpu_usage(max.into());
         let verdict = harness.tick().verdicts.remove(0);
         assert!(matches!(verdict.reason, Reason::AtMax { .. }));
-        let acts_when = verdict.acts_when(vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
+        let acts_when = next_change_of(&verdict, vm_autoscale_model::GuestKind::Qemu, NOW).unwrap();
         assert_eq!(acts_when.contains("power cycled"), expected, "{acts_when}");
     }
 }

@@ -68,7 +68,7 @@ fn dimms_are_unplugged_only_when_switched_on_several_in_a_call() {
     ));
     // The default setting is no problem, and the outlook announces no shrink.
     let verdict = harness.tick().verdicts.remove(1);
-    let problem = vm_autoscale_model::present::verdict_problem(&verdict, &harness.settings.host);
+    let problem = vm_autoscale_present::verdict_problem(&verdict, &harness.settings.host);
     assert_eq!((problem, verdict.outlook.unwrap().shrink), (None, None));
     harness.profile().memory.unplug = true;
     let plan = harness.tick();

@@ -65,7 +65,7 @@ fn a_cache_stays_for_three_hours_after_its_reads_and_for_a_day_if_a_shrink_cause
     harness.vm(101).memory.cache_misses = Some(Mib(1));
     let reason = harness.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::KeepsCache { .. }), "{reason:?}");
-    let rule = vm_autoscale_model::present::cache_rule(&reason).unwrap();
+    let rule = vm_autoscale_present::cache_rule(&reason).unwrap();
     assert!(rule.contains("for three hours") && rule.contains("for a day"), "{rule}");
     assert_eq!(sizes(&mut harness, 179), NO_CHANGE);
     assert_ne!(sizes(&mut harness, 2), NO_CHANGE);

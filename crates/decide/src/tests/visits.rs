@@ -2,8 +2,8 @@
 
 use super::lead::{node_with, prepared, run, size, steady};
 use super::*;
-use vm_autoscale_model::visits::Visits;
 use vm_autoscale_model::{MemoryNeed, VmId};
+use vm_autoscale_schedule::visits::Visits;
 
 fn millis(count: u64) -> Duration {
     Duration::from_millis(count)

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GuestNeed, PressureKind, ResourceNeed, SizeVerdict, is_full};
-use crate::present::range_command;
+use crate::range_command;
 use crate::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource};
 
 /// The days of data that a smaller size needs. A day misses the peaks of the other days of the week.

@@ -8,7 +8,7 @@ use super::{
     HostLimits, MemoryMethod, MemoryOvercommit, MemorySettings, MetricsSettings, Mode, PolicyKind,
     ResourceSettings, Settings, Shrink, VmSettings,
 };
-use crate::select::{Select, TrustTags};
+use crate::settings::select::{Select, TrustTags};
 use crate::{Allow, Argv, LedgerSettings, Mib, Percent, Zone};
 
 impl Default for Settings {

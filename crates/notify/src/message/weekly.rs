@@ -5,8 +5,12 @@ use minijinja::value::Serde;
 use serde_json::json;
 
 use super::{Message, color};
-use vm_autoscale_model::weekly::{Week, WeekRow, WeekSection};
+use vm_autoscale_model::weekly::Week;
 use vm_autoscale_model::{EventKind, Severity, Zone};
+use vm_autoscale_present::weekly::brief;
+use vm_autoscale_present::weekly::scope;
+use vm_autoscale_present::weekly::sections;
+use vm_autoscale_present::weekly::{WeekRow, WeekSection};
 
 /// The HTML of the mail.
 pub(super) const HTML: &str = include_str!("weekly.html");
@@ -29,14 +33,14 @@ impl Message {
     }
 
     pub(super) fn weekly_text(&self, week: &Week, zone: &Zone) -> String {
-        let mut parts = vec![format!("{}.\n", week.scope(zone))];
-        parts.extend(week.sections(zone).iter().map(section_text));
+        let mut parts = vec![format!("{}.\n", scope(week, zone))];
+        parts.extend(sections(week, zone).iter().map(section_text));
         parts.extend(self.notes().into_iter().map(|note| note + "\n"));
         parts.join("\n")
     }
 
     pub(super) fn weekly_brief(&self, week: &Week) -> String {
-        [week.brief(), self.notes()].concat().join("\n") + "\n"
+        [brief(week), self.notes()].concat().join("\n") + "\n"
     }
 
     /// The values for [`HTML`].
@@ -44,8 +48,8 @@ impl Message {
         Value::from(Serde(json!({
             "subject": &self.subject,
             "place": self.place(week),
-            "scope": week.scope(zone),
-            "sections": week.sections(zone),
+            "scope": scope(week, zone),
+            "sections": sections(week, zone),
             "calm": color(Severity::Notice),
             "alert": color(Severity::Warning),
             "notes": self.notes(),

@@ -17,7 +17,7 @@ use vm_autoscale_model::{
     Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Selector, Settings, Source,
     Unselected, VmId, VmView,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::qmp::{Answers, Polling};
 
 /// The time limit for /etc/pve in a tick. It usually answers in milliseconds.

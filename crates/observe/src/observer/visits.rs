@@ -1,4 +1,4 @@
-//! Carries out the [visits](vm_autoscale_model::visits) between the ticks.
+//! Carries out the [visits](vm_autoscale_schedule::visits) between the ticks.
 
 use std::time::Duration;
 

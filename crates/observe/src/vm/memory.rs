@@ -9,8 +9,8 @@ use crate::guest;
 use crate::reader::{ProcessNumbers, SlowValues};
 use vm_autoscale_host::nodes;
 use vm_autoscale_model::{CapabilityCause, MemoryNeed, MemoryView, Mib, Reading, Source};
+use vm_autoscale_options::{Hugepages, VmConfig};
 use vm_autoscale_pve::qmp::MemorySize;
-use vm_autoscale_pve::{Hugepages, VmConfig};
 
 /// The time for which a peak confirms that the guest is under memory pressure. A guest that used much memory long ago can
 /// report a shortage that it does not have.

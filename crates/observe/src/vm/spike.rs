@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::VmTracker;
 use crate::reader::SlowValues;
 use vm_autoscale_model::{LONGEST_INTERRUPTION, MemoryView, Mib};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 /// The time in which the guest must free a new peak. Linux returns free pages every 2 s (mm/page_reporting.c), and
 /// readings of the control group are 5 s apart. The guest of 1 GiB in `tests/suites/real_guests` reaches [`FREED`] within 3 s.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::reader::PolledTime;
 use vm_autoscale_model::Cores;
-use vm_autoscale_model::ticks::CPU_MEASURED_FOR;
 use vm_autoscale_pve::qmp::QueryResult;
+use vm_autoscale_schedule::ticks::CPU_MEASURED_FOR;
 
 /// Below this usage, polling changes no decision, and is worth no query.
 const BUSY: Cores = Cores::milli(250);

@@ -1,7 +1,7 @@
 //! The preparations of earlier releases, which overwrote `cores` or `memory`. tests/data/releases/record-preparations has the kinds of VMs.
 
 use vm_autoscale_model::{CpuMethod, Percentage};
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 use super::orders::Killed;
 use super::proxmox::ORIGINAL;

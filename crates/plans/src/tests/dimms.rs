@@ -1,7 +1,7 @@
 //! The options of a Windows VM of 4 GiB that grows by DIMMs.
 
 use vm_autoscale_model::{CpuMethod, DimmsUndone};
-use vm_autoscale_pve::Hotplug;
+use vm_autoscale_options::Hotplug;
 
 use super::proxmox::ORIGINAL;
 use super::*;

@@ -112,7 +112,7 @@ fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
             for undos in [[UndoPrepare, UndoRightsize], [UndoRightsize, UndoPrepare]] {
                 let node = Node::after(ORIGINAL, &[&past, &undos[..1]].concat());
                 if is_resized(&past) && undos[0] == UndoPrepare {
-                    let has = vm_autoscale_pve::advice::resize::size_of(
+                    let has = vm_autoscale_options::advice::resize::size_of(
                         &node.as_configured(),
                         size.resource(),
                     );

@@ -2,8 +2,8 @@
 
 use vm_autoscale_cluster::{VmFacts, adopt_requested_values};
 use vm_autoscale_model::Percentage;
+use vm_autoscale_options::VmConfig;
 use vm_autoscale_preparation::Circumstances;
-use vm_autoscale_pve::VmConfig;
 
 use super::*;
 

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use super::starts::quick_start;
 use super::*;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 const ARGS: [Option<&str>; 5] = [
     None,

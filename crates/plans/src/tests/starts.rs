@@ -4,8 +4,8 @@ use super::orders::Killed;
 use super::proxmox::ORIGINAL;
 use super::*;
 use vm_autoscale_model::{CpuMethod, Hindrance};
-use vm_autoscale_pve::start_rules::{Obstacle, obstacles};
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::start_rules::{Obstacle, obstacles};
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 const FOLDER: &str = "-virtfs local,id=data,path=/tank/data,security_model=none,mount_tag=data";
 /// The device that 0.7.0 gave to a VM of 4 GiB.

@@ -7,8 +7,8 @@ use serde_json::json;
 use super::GuestAgentError::{self, Failed, Invalid};
 use super::Plugged;
 use super::session::{FILE_EDITS, FILE_READS, Session};
-use crate::VmConfig;
 use vm_autoscale_model::Mib;
+use vm_autoscale_options::VmConfig;
 
 /// The start of /proc/meminfo that has `MemTotal` and `MemAvailable`.
 const MEMINFO_BYTES: usize = 512;

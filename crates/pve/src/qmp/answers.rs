@@ -282,7 +282,8 @@ pub(super) async fn with_devices(
         parse_answer(connection.next_query("query-memory-devices", None).await)?;
     let mut memory = MemorySize { base, plugged: Mib::ZERO, virtio_mem: None };
     for MemoryDevice { kind, data } in devices {
-        if kind == "virtio-mem" && data.id.as_deref() == Some(crate::virtio_mem::ID) {
+        if kind == "virtio-mem" && data.id.as_deref() == Some(vm_autoscale_options::virtio_mem::ID)
+        {
             memory.virtio_mem = Some(VirtioMem {
                 most: data.max_size,
                 requested: data.requested_size,

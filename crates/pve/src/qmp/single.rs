@@ -148,7 +148,7 @@ async fn request(
 async fn set_request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<()> {
     connection.renew_if_slow().await;
     let size = PlugLimit::apply(connection.socket, size);
-    let id = crate::virtio_mem::ID;
+    let id = vm_autoscale_options::virtio_mem::ID;
     let bytes = size.bytes();
     let arguments = format!(
         r#"{{"path":"/machine/peripheral/{id}","property":"requested-size","value":{bytes}}}"#

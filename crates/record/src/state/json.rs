@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ResourceState;
-use vm_autoscale_model::present::Tone;
+use vm_autoscale_model::Tone;
 use vm_autoscale_model::{
     Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource, SizeBound,
     SmallCache,

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale_model::{GuestKind, Moment, VmId, VmRef, present};
+use vm_autoscale_model::{GuestKind, Moment, VmId, VmRef};
+use vm_autoscale_present as present;
 
 /// The longest time between a kill and the reading that finds its VM stopped. The kernel frees the memory first.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale_model::present::{Loss, Shortage, ShortageCause};
 use vm_autoscale_model::report::GuestNeed;
 use vm_autoscale_model::{
     Event, EventKind, GrowthLimit, Mib, Moment, NodeObstacle, Problem, Reason, Resource, Size,
     Verdict, VmId, VmRef, VmView,
 };
+use vm_autoscale_present::way_to_grow;
+use vm_autoscale_present::{Loss, Shortage, ShortageCause};
 
 /// The time for which a refusal must last. Balloons serve an ordinary one sooner.
 const REFUSAL_LASTS: Duration = Duration::from_secs(15);
@@ -222,7 +223,7 @@ fn refusal(
         Reason::ReclaimedForNode { .. } if value(verdict.target) < value(verdict.need.get()) => {
             ShortageCause::TakenBack
         }
-        Reason::AtMax { .. } | Reason::AtCeiling { .. } => of_guest(verdict.way_to_grow(assessed)),
+        Reason::AtMax { .. } | Reason::AtCeiling { .. } => of_guest(way_to_grow(verdict, assessed)),
         Reason::NoMethod { .. } | Reason::Fixed { .. } => {
             of_guest(format!("see `vm-autoscale doctor {}`", vm.id))
         }

@@ -7,6 +7,7 @@ use vm_autoscale_model::report::PressureKind::{
     self, AtLimit, CacheMisses, Full, OomKill, Pressure,
 };
 use vm_autoscale_model::report::Resized;
+use vm_autoscale_present::rightsize_problem;
 
 pub(super) fn pressure_event(
     kind: PressureKind,
@@ -151,7 +152,7 @@ fn a_pending_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
     let mut waits = case(PLAIN, 1.5, 1000);
     waits.rightsized = cut(8192.0, 4096.0, true);
     assert_eq!(waits.assess().memory.no_advice, Some(NoAdvice::Pending));
-    assert_eq!(waits.assess().rightsize_problem(quarter(WEEK)), None);
+    assert_eq!(rightsize_problem(&waits.assess(), quarter(WEEK)), None);
     waits.memory[9].peak = 4000.0;
     assert_eq!(waits.assess().memory.advised, Some(5632.0), "the peak has risen");
 
@@ -159,13 +160,13 @@ fn a_pending_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
     waits.memory[9].peak = 5000.0;
     let guest = waits.assess();
     assert_eq!((guest.verdict, guest.memory.advised), (Fits, Some(8192.0)));
-    let problem = guest.rightsize_problem(quarter(9 * WEEK)).unwrap();
+    let problem = rightsize_problem(&guest, quarter(9 * WEEK)).unwrap();
     assert!(problem.contains("after its next start"), "{problem}");
 
     let mut starved = case(PLAIN, 1.5, 8100);
     starved.rightsized = cut(16_384.0, 8192.0, false);
     assert_eq!(starved.commands()[0], "rightsize 101 --undo");
-    let problem = |days: u32| starved.assess().rightsize_problem(quarter(WEEK + 96 * days));
+    let problem = |days: u32| rightsize_problem(&starved.assess(), quarter(WEEK + 96 * days));
     assert_eq!(
         problem(30).unwrap(),
         "the VM is starved of memory, and `rightsize` reduced it from 16 GiB to 8 GiB; \

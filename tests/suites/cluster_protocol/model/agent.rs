@@ -11,7 +11,7 @@ use vm_autoscale_cluster::{AppliedChange, Member, Round, authorize, record_inten
 use vm_autoscale_decide::{self as decide, Learned, VmLearned};
 use vm_autoscale_model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
 use vm_autoscale_observe::Readings;
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::shared::{FileResult, ModelFiles, Shared, Stepped, Tree, name, vm};
 use super::{Broken, Mutation, STEP_S, time};

@@ -1,6 +1,6 @@
 //! A VM that has grown by DIMMs boots with its configured memory.
 
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::support::{Daemon, MORE_MEMORY, Node, QUICK, Vm, eventually};
 use crate::hand::decides;

@@ -1,6 +1,6 @@
 //! Guests with the statistics of virtio-win.
 
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 use super::support::{Daemon, MORE_MEMORY, Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};

@@ -60,7 +60,7 @@ fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
     for (id, guest) in
         ["vms", "containers"].iter().flat_map(|kind| fleet[kind].as_mapping().unwrap())
     {
-        let config = vm_autoscale_pve::VmConfig::parse(guest["config"].as_str().unwrap());
+        let config = vm_autoscale_options::VmConfig::parse(guest["config"].as_str().unwrap());
         if let Some(cores) = guest["load"]["cpu"].as_f64() {
             records::simulate(&node, id.as_u64().unwrap() as u32, config.cores.into(), cores, 14);
         }

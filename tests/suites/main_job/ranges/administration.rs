@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Instant;
 
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::{await_line, lines, qm, start};
 use crate::support::scenario::{OtherSpec, Statistics};

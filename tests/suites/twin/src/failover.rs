@@ -3,12 +3,13 @@
 //! All guests of the failed node come to this one, which has hardly more memory than the answer demands.
 
 use fastrand::Rng;
-use vm_autoscale_decide::failover::{failover, least_size};
+use vm_autoscale_decide::least_size;
+use vm_autoscale_failover::failover;
 use vm_autoscale_model::failover::{
     Boot, ClusterFacts, FailoverAnswer, GuestFacts, HaRules, NodeFacts, NodeSize, Usage,
 };
 use vm_autoscale_model::{GuestKind, Mib, VmSettings};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use crate::day::{BalloonSpeed, Begins, Command, Day, Event, Guest, OWN_USE, System, What};
 use crate::generate::{RESERVE, cache_speed, rise_speed};

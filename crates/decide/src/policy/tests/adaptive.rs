@@ -5,11 +5,8 @@ use super::*;
 /// Checks that `explain` states a constant of the rule with these `words`.
 #[track_caller]
 fn explain_states(resource: Resource, words: &str) {
-    let rule = vm_autoscale_model::present::adaptive_rule(
-        resource,
-        Duration::ZERO,
-        built_in_patience(resource),
-    );
+    let rule =
+        vm_autoscale_present::adaptive_rule(resource, Duration::ZERO, built_in_patience(resource));
     assert!(rule.contains(words), "{rule}");
 }
 

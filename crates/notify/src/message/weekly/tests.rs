@@ -50,7 +50,7 @@ fn failover() -> Failover {
         nodes: vec![loss("pve1", no), loss("pve2", Takeover::default())],
         ..Failover::default()
     };
-    failover.with_texts()
+    vm_autoscale_failover::with_texts(failover)
 }
 
 fn week(name: &str) -> Week {

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use vm_autoscale_cluster::{
     Occasion, OwnedConfig, Rewrite, authorize, config_digest, record_intent,
 };
-use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, ContainerLimits, Cores, FileUpdate, LiveSize, Method,
     Mib, Outcome, OutcomeCause, Plan, Reading, Reason, RunningChange, Snapshot, Source, Upkeep,
     VirtioMemStep, VmId, VmName,
 };
+use vm_autoscale_schedule::ticks::{Runner, VirtualSlots};
 
 use super::span;
 use crate::day::Trouble;

@@ -5,11 +5,12 @@ use vm_autoscale_cluster::{
     Occasion, OwnedConfig, SharedFiles, VmFacts, adopt_requested_values, is_only_record,
 };
 use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings};
+use vm_autoscale_options::{StartNode, StartNodes};
 use vm_autoscale_plans::{
     Assessment, CommandReadings, GuestCommand, HeldMemory, Inputs, Needed, Plan, PrepareOrder,
     Refusal, Step, StepResult,
 };
-use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
+use vm_autoscale_pve::Datacenter;
 
 use super::act::{Executor, lower, raise, update_notes};
 use super::observe::{container_readings, vm_readings};

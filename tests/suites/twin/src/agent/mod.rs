@@ -13,20 +13,20 @@ use std::time::Duration;
 
 use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
 use vm_autoscale_decide::{Learned, plan};
-use vm_autoscale_model::ticks::{Runner, Schedule};
-use vm_autoscale_model::visits::BEAT;
 use vm_autoscale_model::{
     Actor, Amount, Candidate, Change, ChangeResult, ClusterFindings, FileUpdate, Hold, LastBoot,
     LiveSize, MemoryAccount, Mib, Pause, Resource, Settings, VmId,
 };
 use vm_autoscale_observe::Readings;
+use vm_autoscale_options::ladder::DimmLimits;
 use vm_autoscale_plans::Due;
 use vm_autoscale_plans::{
     HeldMemory, Needed, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare,
     memory_at_start,
 };
 use vm_autoscale_preparation::Resize;
-use vm_autoscale_pve::ladder::DimmLimits;
+use vm_autoscale_schedule::ticks::{Runner, Schedule};
+use vm_autoscale_schedule::visits::BEAT;
 
 use crate::day::{Command, Day, Trouble};
 use crate::judge::Judge;

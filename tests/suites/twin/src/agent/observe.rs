@@ -10,10 +10,6 @@ use std::time::Duration;
 
 use vm_autoscale_fixture as fixture;
 use vm_autoscale_methods::method_states;
-use vm_autoscale_model::ticks::{
-    LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
-};
-use vm_autoscale_model::visits::Visits;
 use vm_autoscale_model::{
     Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, MemoryDemand, MemoryNeed, Mib,
     Moment, Power, Reading, RunPhase, RunningChange, Selection, Settings, Source, Unselected, VmId,
@@ -21,8 +17,13 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::guest::{self, GuestSystem, StatsTracker};
 use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
+use vm_autoscale_options::TargetSize;
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
-use vm_autoscale_pve::{Running, TargetSize, capabilities};
+use vm_autoscale_pve::{Running, capabilities};
+use vm_autoscale_schedule::ticks::{
+    LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
+};
+use vm_autoscale_schedule::visits::Visits;
 
 use super::{CPUS, candidate, span};
 use crate::day::{Guest, QEMU};

@@ -1,6 +1,6 @@
 //! Finds the cause of a kill, from the truth of the world at that second. Both runs of a day use the same causes.
 
-use vm_autoscale_pve::Hotplug;
+use vm_autoscale_options::Hotplug;
 
 use super::{GuestCause, HostCause, Judge};
 use crate::day::{OWN_USE, QEMU, Trouble};

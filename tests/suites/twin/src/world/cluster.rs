@@ -1,8 +1,8 @@
 //! The files that Proxmox VE keeps in /etc/pve: the configurations with their locks, the list of guests, and the state of HA.
 
 use vm_autoscale_cluster::{authorize, config_path, record_intent};
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::config_file::ConfigLines;
 
 use super::{Place, Vm, World, moment, node, other_node, vm_id};
 use crate::day::Trouble;

@@ -4,7 +4,7 @@
 //! program creeps on to the hard limit, where it is killed. If the soft limit is far below the hard one, that takes minutes.
 
 use vm_autoscale_model::{ContainerLimits, Mib};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_options::VmConfig;
 
 use super::programs::{Programs, Victim};
 use super::{Load, Part};

@@ -7,7 +7,7 @@
 
 use super::{Harm, Setting, Vm, World, with_pending_applied};
 use crate::day::{Edit, PREPARING, Row, Trouble};
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::config_file::ConfigLines;
 
 impl Vm<'_> {
     /// Stores a setting as Proxmox VE would in a guest without the agent.

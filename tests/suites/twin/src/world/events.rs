@@ -3,7 +3,7 @@
 use super::programs::Programs;
 use super::{Container, Place, Qemu, World, with_pending_applied};
 use crate::day::{Event, Trouble, What, generation};
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::config_file::ConfigLines;
 
 /// The seconds of a reboot of the node, and between the starts of two guests after it (Nodes.pm: startall).
 const REBOOT: u32 = 90;

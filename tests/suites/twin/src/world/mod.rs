@@ -19,8 +19,8 @@ mod virtio_mem;
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{EXCLUDING_TAG, Moment, NodeName, VmId};
-use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_options::config_file::ConfigLines;
 
 use crate::day::{
     BalloonSpeed, Begins, CACHES_FILL, Day, END, Edit, Event, FIXED, Guest, OWN_USE, QEMU,

@@ -1,7 +1,7 @@
 //! A running QEMU and its guest, second by second. The guest has no swap.
 
 use vm_autoscale_model::Mib;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 use super::programs::{Programs, Victim};
 use super::virtio_mem::{Device, Obstacles};

@@ -1,7 +1,7 @@
 //! `qm set`, `pct set` and pvestatd's auto-ballooning.
 
-use vm_autoscale_pve::config_file::ConfigLines;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_options::config_file::ConfigLines;
+use vm_autoscale_options::{Hotplug, VmConfig};
 
 use super::{Place, Vm, World};
 

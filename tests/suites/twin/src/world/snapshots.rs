@@ -1,6 +1,6 @@
 //! Snapshots without RAM, and rollbacks (AbstractConfig.pm: snapshot_create, snapshot_rollback).
 
-use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_options::config_file::ConfigLines;
 
 use super::{World, moment};
 use crate::day::generation;

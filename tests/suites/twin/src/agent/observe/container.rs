@@ -8,7 +8,7 @@ use vm_autoscale_model::{
     Source, VmView, gap_above,
 };
 use vm_autoscale_observe::ContainerReadings;
-use vm_autoscale_pve::container_capabilities;
+use vm_autoscale_options::container_capabilities;
 
 use super::{cpu_usage, mib, stopped};
 use crate::agent::{CPUS, span};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::visits::VCPU_TOUCHES;
 use vm_autoscale_model::{Moment, Plan, Reading, Snapshot, VmId};
 use vm_autoscale_pve::qmp::READS_AFTER;
+use vm_autoscale_schedule::visits::VCPU_TOUCHES;
 
 use super::{Observer, Watch};
 use crate::world::{Qemu, SLICE, Statistics, World, answer_delay, vm_id};

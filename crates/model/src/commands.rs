@@ -1,0 +1,8 @@
+//! What a person can order, and the answers.
+
+pub(crate) mod command;
+pub(crate) mod correction;
+pub(crate) mod preparation;
+pub(crate) mod release_warning;
+pub(crate) mod resizing;
+pub(crate) mod scaling_range;

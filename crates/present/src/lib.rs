@@ -1,0 +1,19 @@
+//! The messages of the journal, the commands and the weekly mail. They quote the errors of other crates.
+
+mod advice;
+pub mod detail;
+mod guests;
+mod next_change;
+mod problem;
+mod rule;
+mod selection;
+mod shortage;
+pub mod weekly;
+
+pub use advice::advice;
+pub use guests::*;
+pub use next_change::*;
+pub use problem::*;
+pub use rule::*;
+pub use selection::*;
+pub use shortage::*;
