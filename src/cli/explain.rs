@@ -18,7 +18,7 @@ use vm_autoscale_model::{
     Actor, Amount, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem, Reading, VmId,
     sanitize,
 };
-use vm_autoscale_observe::AUTO_BALLOONING;
+use vm_autoscale_plans::AUTO_BALLOONING;
 use vm_autoscale_present::{
     adaptive_rule, cache_rule, quorum_problem, resting_rule, sufficient_sizes,
 };

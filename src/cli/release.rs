@@ -9,7 +9,6 @@ mod requested;
 mod stop;
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
 
 use hyper::Method;
 use serde::Serialize;
@@ -24,6 +23,7 @@ use super::{
     print_wrapped, show, words,
 };
 use crate::commands::offline::ToRelease;
+use crate::commands::release_many::Batch;
 use crate::commands::{NodeLock, offline};
 use vm_autoscale_api::text::released;
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
@@ -135,7 +135,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let cancelled = cancel(vm, kind, layout)?;
         return Ok(show(format, &cancelled, || cancelled_line(kind, vm)));
     }
-    let is_only_prepared = || preparation::is_only_prepared(layout, vm);
+    let is_only_prepared = || Ok(block_on(Batch::read(layout, true))??.only_prepared.contains(&vm));
     let Progress::Ended(result) = release(vm, kind, args, offline, layout, is_only_prepared)?
     else {
         let advice = capacity::advice(layout, &[vm], offline.is_some());
@@ -239,25 +239,9 @@ fn report_not_here(selected: &Selected) -> usize {
     messages.len()
 }
 
-/// Releases each selected guest that is managed or was changed. A failure does not stop the others.
-fn release_many(
-    args: &Args,
-    offline: Option<&NodeLock>,
-    layout: &Layout,
-    format: OutputFormat,
-) -> CommandResult {
-    let node = vm_autoscale_pve::node_name(layout)?;
-    let mut guests = block_on(offline::managed_or_changed(layout))??;
-    let to_release: BTreeSet<_> = guests.iter().map(|guest| guest.vm).collect();
-    if args.undo_prepare {
-        let prepared = preparation::prepared_vms(layout, &node)?.into_iter();
-        guests.extend(prepared.filter(|vm| !to_release.contains(vm)).map(|vm| ToRelease {
-            vm,
-            kind: GuestKind::Qemu,
-            node: node.clone(),
-            is_copy: false,
-        }));
-    }
+/// Reduces `batch` to the selected guests. Returns the summary of those that it leaves out.
+fn select(args: &Args, batch: &mut Batch, layout: &Layout) -> Result<Summary, Failure> {
+    let guests = &mut batch.guests;
     let mut summary = Summary::default();
     if !args.selection.all {
         let mut selected = args.selection.resolve(layout)?;
@@ -271,15 +255,27 @@ fn release_many(
         summary.not_here = report_not_here(&selected);
     }
     let all = guests.len();
-    guests.retain(|guest| args.cluster || guest.node == node);
+    guests.retain(|guest| args.cluster || guest.node == batch.node);
     if args.selection.all && all > guests.len() && !other_nodes::is_relayed() {
         print_stderr(format_args!(
             "this leaves {} on other nodes alone; `vm-autoscale release --all --cluster` releases them too",
             counted(all - guests.len(), "guest")
         ));
     }
+    Ok(summary)
+}
+
+/// Releases each selected guest that is managed or was changed. A failure does not stop the others.
+fn release_many(
+    args: &Args,
+    offline: Option<&NodeLock>,
+    layout: &Layout,
+    format: OutputFormat,
+) -> CommandResult {
+    let mut batch = block_on(Batch::read(layout, args.undo_prepare))??;
+    let mut summary = select(args, &mut batch, layout)?;
     let stops_all = args.selection.all && offline.is_none();
-    if guests.is_empty() && args.selection.all {
+    if batch.guests.is_empty() && args.selection.all {
         stop::end(layout);
         let place = if args.cluster { "the cluster" } else { "this node" };
         let text = format!("no VM of {place} is managed, and no agent has changed one\n");
@@ -289,8 +285,8 @@ fn release_many(
 
     let release_one = |&ToRelease { vm, kind, node: ref owner, .. }: &ToRelease| {
         // Only a guest's own node releases it, so a guest of another node needs a request.
-        let result = if *owner == node {
-            release(vm, kind, args, offline, layout, || Ok(!to_release.contains(&vm)))
+        let result = if *owner == batch.node {
+            release(vm, kind, args, offline, layout, || Ok(batch.only_prepared.contains(&vm)))
         } else {
             request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
         };
@@ -304,14 +300,11 @@ fn release_many(
             print_wrapped(&result.text(false));
         }
     };
-    if stops_all && guests.iter().filter(|guest| guest.node == node).count() > 1 {
+    if stops_all && batch.here() > 1 {
         stop::begin(layout);
     }
-    // The other agents work meanwhile, and a slow release here does not delay them.
-    let turn = |guest: &ToRelease| (guest.node == node, !guest.is_copy);
-    guests.sort_by_key(turn);
-    let turns = guests.chunk_by(|a, b| turn(a) == turn(b));
-    let results: Vec<_> = turns
+    let results: Vec<_> = batch
+        .turns()
         .flat_map(|guests| for_each_guest(guests, offline.is_some(), release_one, print))
         .collect();
     if stops_all {
@@ -332,7 +325,7 @@ fn release_many(
                 print_stderr(failure.message);
                 summary.unfinished.push(vm);
             }
-            Err(_) if to_release.contains(&vm) && is_released(vm) => {
+            Err(_) if !batch.only_prepared.contains(&vm) && is_released(vm) => {
                 summary.unmanaged += 1;
             }
             Err(failure) => {

@@ -118,7 +118,7 @@ impl SharedAccount {
 
 impl Context {
     /// The account of the daemon's last decision, if there is one.
-    pub(super) fn last_account(&self) -> Option<MemoryAccount> {
+    pub(crate) fn last_account(&self) -> Option<MemoryAccount> {
         self.account.as_ref()?.last.borrow().1.clone().ok()
     }
 

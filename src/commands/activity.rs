@@ -131,11 +131,11 @@ impl Activity {
         }
     }
 
-    pub(super) fn begin_setting_options(&mut self, vm: VmId) {
+    pub(crate) fn begin_setting_options(&mut self, vm: VmId) {
         self.setting_options.insert(vm);
     }
 
-    pub(super) fn end_setting_options(&mut self, vm: VmId) {
+    pub(crate) fn end_setting_options(&mut self, vm: VmId) {
         self.setting_options.remove(&vm);
     }
 

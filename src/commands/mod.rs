@@ -9,24 +9,20 @@ mod activity;
 mod admin_limits;
 mod apply;
 mod configure;
-mod corrections;
 mod lock;
-mod logged_figure;
 mod make_room;
 mod manage;
-mod next_start;
 pub(crate) mod offline;
 mod pause;
 mod prepare;
 mod queue;
-mod ranges;
 mod records;
 mod release;
 mod repair;
 pub(crate) mod rightsize;
 mod run;
-mod selections;
 mod tag_rights;
+mod tasks;
 mod user_settings;
 mod users;
 
@@ -50,10 +46,12 @@ pub(crate) use apply::change_ended;
 pub(crate) use configure::{Reread, reload};
 pub(crate) use lock::{LockError, NodeLock};
 pub(crate) use pause::RELEASE_PAUSE;
+pub(crate) use prepare::{prepare_automatically, record_automatic};
 pub(crate) use queue::{Continuation, Queue, close, decided, start_waiting};
-pub(crate) use release::{accept_requests, stored_releases};
+pub(crate) use release::{accept_requests, many as release_many, stored_releases};
 pub(crate) use repair::{repair, update_file};
 pub(crate) use run::assess;
+pub(crate) use tasks::{Tasks, Then};
 pub(crate) use users::Users;
 pub(crate) use vm_autoscale_plans::PrepareOrder;
 
@@ -132,8 +130,9 @@ pub(crate) trait Daemon: 'static {
     fn guests(&self) -> &Observer;
     /// Drops the readings of a guest whose options were set.
     fn drop_readings(&mut self, vm: VmId);
-    /// See [`Observer::stir`].
-    fn stir(&mut self, vm: VmId);
+    /// Ends a command that has set options of `vm`. What the daemon knows about that guest is outdated.
+    fn end_setting_options(&mut self, vm: VmId);
+
     /// Deletes the learned state of `vm`, so that the guest is watched first after another opt-in.
     fn delete_learned(&mut self, vm: VmId);
     /// Starts the changes of one guest. The daemon calls [`change_ended`] for each.

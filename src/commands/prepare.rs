@@ -4,7 +4,6 @@ use super::run::{problem, run_after_tick, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
 use vm_autoscale_model::{Actor, Command, DeflateOnOom, Mib, VirtioMemChange, VmId};
-use vm_autoscale_model::{VCPU_SLOTS_COST, VIRTIO_MEM_COSTS};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 use vm_autoscale_present::detail::NOTHING_TO_SET;
 
@@ -44,55 +43,6 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
             queue::finish_after_decision(daemon, request, result, |_, _| true)
         }
         _ => queue::finish(daemon, request, result),
-    });
-}
-
-/// Runs the agent's own `command` for `vm`, and calls `then` with the reason of a failure.
-pub(super) fn start_automatic(
-    daemon: &mut dyn Daemon,
-    vm: VmId,
-    mut command: Prepare,
-    then: impl FnOnce(&mut dyn Daemon, Option<String>) + Send + 'static,
-) {
-    let context = daemon.context();
-    let offline = daemon.guests().vm_readings(vm).and_then(|it| it.offline);
-    let work =
-        async move { run(&context, vm, &mut command, offline).await.map(|()| command.prepared) };
-    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
-        let prepared = match result {
-            Ok(prepared) => prepared,
-            Err(why) => return then(daemon, Some(problem(vm, why).message)),
-        };
-        if prepared.done {
-            let order = Command::Prepare {
-                vmid: vm,
-                dry_run: false,
-                undo: false,
-                deflate_on_oom: false,
-                only_needed: true,
-            };
-            let answer = Ok(CommandResult::Prepared(prepared.clone().into()));
-            let record =
-                records::command_record(offline::command_id(), Actor::Agent, order, &answer);
-            daemon.record_event(Some(vm), records::command_event(record));
-        }
-        let unknown = prepared.not_known.iter().map(|what| format!("It is unknown {what}."));
-        let price = format!("With virtio-mem, {}.", VIRTIO_MEM_COSTS.join(". Also, "));
-        // Many VMs can get the device at once, and it has the same price in all.
-        let is_news = prepared.virtio_mem == Some(VirtioMemChange::Added)
-            && daemon.queue().ranges.logged.is_new(&price);
-        let price = is_news.then_some(price);
-        let of_slots = format!("With vCPU slots in args, {VCPU_SLOTS_COST}.");
-        let is_news =
-            prepared.vcpu_slots.is_some() && daemon.queue().ranges.logged.is_new(&of_slots);
-        let price = price.or(is_news.then_some(of_slots));
-        let is_new = |note: &&String| prepared.done && daemon.queue().ranges.is_new_note(vm, note);
-        let notes = prepared.notes.iter().filter(is_new).cloned();
-        let notes: Vec<String> = notes.chain(unknown).chain(price).collect();
-        if !notes.is_empty() {
-            tracing::info!(VMID = vm.get(), "VM {vm}: {}", notes.join(" "));
-        }
-        then(daemon, None);
     });
 }
 
@@ -164,4 +114,29 @@ pub(super) fn detail(prepared: &Prepared) -> String {
     } else {
         NOTHING_TO_SET.to_owned()
     }
+}
+
+/// Runs a `command` that the agent has found due. `offline` is the memory in DIMMs that the guest does not use.
+pub(crate) async fn prepare_automatically(
+    context: Context,
+    vm: VmId,
+    mut command: Prepare,
+    offline: Option<Mib>,
+) -> Result<Prepared, String> {
+    let result = run(&context, vm, &mut command, offline).await;
+    result.map(|()| command.prepared).map_err(|why| problem(vm, why).message)
+}
+
+/// Records the event of such a command.
+pub(crate) fn record_automatic(daemon: &mut dyn Daemon, vm: VmId, prepared: &Prepared) {
+    let order = Command::Prepare {
+        vmid: vm,
+        dry_run: false,
+        undo: false,
+        deflate_on_oom: false,
+        only_needed: true,
+    };
+    let answer = Ok(CommandResult::Prepared(prepared.clone().into()));
+    let record = records::command_record(offline::command_id(), Actor::Agent, order, &answer);
+    daemon.record_event(Some(vm), records::command_event(record));
 }

@@ -8,16 +8,12 @@ use tokio::time::Instant;
 
 use super::account::SharedAccount;
 use super::apply::Applying;
-use super::next_start::{self, NextStarts};
-use super::ranges::{self, Ranges};
 use super::repair::Repairs;
-use super::selections::{self, Selections};
-use super::{Daemon, corrections, records, release};
+use super::tasks::{Tasks, Then};
+use super::{Daemon, records, release};
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
-use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Change, Command, Snapshot, VmId};
 use vm_autoscale_present::detail;
-use vm_autoscale_pve::LockWatch;
 
 /// The longest time for which an answer waits for a decision. A tick notices a newly registered tag within 10 s.
 const HELD_AT_MOST: Duration = Duration::from_secs(12);
@@ -26,7 +22,7 @@ const HELD_AT_MOST: Duration = Duration::from_secs(12);
 pub(super) type Reply = oneshot::Sender<Result<CommandResult, ApiProblem>>;
 
 /// The next step of a command, which the daemon runs between two ticks.
-pub(crate) type Continuation = Box<dyn FnOnce(&mut dyn Daemon) + Send>;
+pub(crate) type Continuation = Then<dyn Daemon>;
 
 /// Whether the last tick reflects the command with this answer.
 type IsShown = fn(&dyn Daemon, &CommandResult) -> bool;
@@ -42,51 +38,38 @@ struct HeldAnswer {
 pub(crate) struct Queue {
     /// `None` before the socket is open and after it was closed.
     requests: Option<mpsc::Receiver<Request>>,
-    /// `None` if the locks cannot be watched, or in a dry run.
-    locks: Option<LockWatch>,
-    /// Whether this is no dry run.
-    pub(super) writes: bool,
+    /// Whether the daemon runs as a service, and not as a dry run.
+    pub(crate) writes: bool,
     /// Whether the daemon is stopping.
-    pub(super) is_closed: bool,
+    pub(crate) is_closed: bool,
     /// Whether a command or a reload has outdated the last decision.
     pub(crate) needs_decision: bool,
     /// The commands that wait for the end of a change of their guest, or for a decision.
     pub(super) waiting: Vec<Request>,
     held: Vec<HeldAnswer>,
-    /// The steps that follow the tasks that have ended.
-    steps: (mpsc::UnboundedSender<Continuation>, mpsc::UnboundedReceiver<Continuation>),
-    running_tasks: usize,
-    latest_start: Instant,
+    tasks: Tasks<dyn Daemon>,
     /// The last time at which a sender waited for a release.
     pub(super) last_release: Instant,
     pub(super) applying: Applying,
     pub(super) repairs: Repairs,
     pub(crate) account: Arc<SharedAccount>,
-    pub(super) next_starts: NextStarts,
-    pub(crate) ranges: Ranges,
-    pub(super) selections: Selections,
 }
 
 impl Default for Queue {
     fn default() -> Self {
         Self {
             requests: None,
-            locks: None,
+
             writes: false,
             is_closed: false,
             needs_decision: false,
             waiting: Vec::new(),
             held: Vec::new(),
-            steps: mpsc::unbounded_channel(),
-            running_tasks: 0,
-            latest_start: Instant::now(),
+            tasks: Tasks::default(),
             last_release: Instant::now(),
             applying: Applying::default(),
             repairs: Repairs::default(),
             account: Arc::default(),
-            next_starts: NextStarts::default(),
-            ranges: Ranges::default(),
-            selections: Selections::default(),
         }
     }
 }
@@ -97,37 +80,12 @@ impl Queue {
         self.requests = Some(requests);
     }
 
-    /// Lets the agent correct VMs from now on, and watches their locks.
-    pub(crate) fn begin_corrections(&mut self, layout: &Layout) {
-        self.writes = true;
-        match LockWatch::new(layout) {
-            Ok(locks) => self.locks = Some(locks),
-            Err(why) => tracing::warn!(
-                "cannot watch {}: {why}; a prepared VM that is started right after an edit may not start; raise \
-                 fs.inotify.max_user_instances if that is the cause, and restart the agent",
-                layout.vm_locks().display()
-            ),
-        }
-    }
-
-    pub(super) fn may_write(&self) -> bool {
-        self.writes && !self.is_closed
-    }
-
-    /// Waits for the end of a task, for a new command, or for the release of a VM's lock.
+    /// Waits for the end of a task, or for a new command.
     pub(crate) async fn next_step(&mut self) -> Continuation {
         let request = async { self.requests.as_mut()?.recv().await };
-        let released = async { self.locks.as_ref()?.released().await.ok() };
         tokio::select! {
             biased;
-            Some(step) = self.steps.1.recv() => {
-                self.running_tasks -= 1;
-                step
-            }
-            Some(vms) = released => Box::new(|daemon: &mut dyn Daemon| {
-                vms.iter().for_each(|vm| daemon.stir(*vm));
-                corrections::check(daemon, vms);
-            }),
+            Some(step) = self.tasks.next_ended() => step,
             Some(request) = request => Box::new(|daemon: &mut dyn Daemon| super::start(daemon, request)),
         }
     }
@@ -139,7 +97,7 @@ impl Queue {
 
     /// The start of the latest task, if any task is running.
     pub(crate) fn latest_start(&self) -> Option<Instant> {
-        (self.running_tasks > 0).then_some(self.latest_start)
+        self.tasks.latest_start()
     }
 }
 
@@ -149,16 +107,7 @@ pub(super) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
     then: impl FnOnce(&mut dyn Daemon, T) + Send + 'static,
 ) {
-    let queue = daemon.queue();
-    queue.running_tasks += 1;
-    queue.latest_start = Instant::now();
-    let steps = queue.steps.0.clone();
-    let work = Box::pin(work);
-    tokio::spawn(async move {
-        let result = work.await;
-        // Sending fails only while the daemon stops.
-        let _ = steps.send(Box::new(|daemon: &mut dyn Daemon| then(daemon, result)));
-    });
+    daemon.queue().tasks.spawn(work, |daemon, result| then(daemon, result));
 }
 
 /// As [`spawn`], for `work` that sets options of `vm`. No other change of the guest starts meanwhile.
@@ -170,9 +119,7 @@ pub(super) fn spawn_setting_options<T: Send + 'static>(
 ) {
     daemon.activity_mut().begin_setting_options(vm);
     spawn(daemon, work, move |daemon, result| {
-        daemon.activity_mut().end_setting_options(vm);
-        daemon.drop_readings(vm);
-        daemon.queue().ranges.outdate(vm);
+        daemon.end_setting_options(vm);
         then(daemon, result);
     });
 }
@@ -234,8 +181,7 @@ pub(super) fn answer(reply: Reply, result: Result<CommandResult, ApiProblem>) {
     let _ = reply.send(result);
 }
 
-/// Notes the end of a tick, which leaves the `recommended` changes to `apply`. Sends the answers that waited for it, and
-/// checks the configurations that it has found changed.
+/// Notes the end of a tick, which leaves the `recommended` changes to `apply`. Sends the answers that waited for it.
 pub(crate) fn decided(daemon: &mut dyn Daemon, snapshot: &Snapshot, recommended: Vec<Change>) {
     let queue = daemon.queue();
     queue.needs_decision = false;
@@ -248,9 +194,6 @@ pub(crate) fn decided(daemon: &mut dyn Daemon, snapshot: &Snapshot, recommended:
         }
     }
     super::pause::end_if_abandoned(daemon, snapshot.cluster.pause.as_ref());
-    next_start::check_changed(daemon);
-    ranges::follow(daemon, snapshot);
-    selections::compare_if_due(daemon);
 }
 
 /// Starts the commands that need not wait any longer, and the attempts of releases that are due.

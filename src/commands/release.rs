@@ -5,6 +5,7 @@
 
 pub(super) mod attempt;
 mod machine;
+pub(crate) mod many;
 pub(super) mod requests;
 
 use tokio::time::Instant;

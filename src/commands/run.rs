@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::Context;
 use super::account::Commitment;
-use super::{Context, next_start};
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig};
 use vm_autoscale_host::pools;
@@ -44,7 +44,9 @@ pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
         for step in &plan.steps {
             let result = context.executor.run_step(&guest, step);
             let result = Box::pin(result).await?;
-            next_start::log(vm, &result.repairs);
+            for line in result.repairs.iter().filter_map(|repair| repair.report(vm)) {
+                tracing::info!(VMID = vm.get(), "VM {vm}: {line}");
+            }
             command.note(result);
             if matches!(step, Step::LowerBalloon(_)) {
                 readings.vm = None;

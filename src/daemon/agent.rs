@@ -14,6 +14,7 @@ use super::failover::{self, FailoverWatch};
 use super::huge_pages::HugePages;
 use super::inputs::Inputs;
 use super::learning::Learning;
+use super::preparations::{self, Preparations};
 use super::records::Records;
 use super::saves::GuardedSaves;
 use super::services::Services;
@@ -46,6 +47,8 @@ pub(super) enum Input {
     ExecutorUpdate(ExecutorUpdate),
     /// A new command, or the end of work that a command started.
     Command(commands::Continuation),
+    /// The end of a check or of an automatic preparation, or the release of a lock.
+    Preparation(commands::Then<Agent>),
 }
 
 /// What wakes the loop between ticks.
@@ -82,6 +85,7 @@ pub(super) struct Agent {
     pub(super) learning: Learning,
     pub(super) changes: Changes,
     pub(super) commands: Queue,
+    pub(super) preparations: Preparations,
     pub(super) records: Records,
     services: Services,
     weekly: WeeklySummary,
@@ -130,6 +134,7 @@ impl Agent {
             inputs: Inputs::open(&process, &config.settings, tick_runtime).await?,
             changes: Changes::new(executor, activity),
             commands: Queue::default(),
+            preparations: Preparations::default(),
             failover: FailoverWatch::resume(&process.layout, &process.node).await,
             services: Services::new(&process.layout),
             weekly: WeeklySummary::default(),
@@ -163,7 +168,8 @@ impl Agent {
         records.record_start(managed.count(), &self.config);
         if process.writes() {
             records.start_samples(&process.layout);
-            self.commands.begin_corrections(&process.layout);
+            self.commands.writes = true;
+            self.preparations.watch_locks(&process.layout);
             self.services.open(process, &self.config, records, &mut self.commands);
         }
         Ok(())
@@ -203,7 +209,9 @@ impl Agent {
         if self.process.writes() {
             self.weekly.tick(&self.process, &self.config, &self.records);
         }
-        commands::decided(self, &of_managed(&snapshot, &plan), plan.recommended);
+        let managed = of_managed(&snapshot, &plan);
+        commands::decided(self, &managed, plan.recommended);
+        preparations::follow(self, &managed);
         let settings = &self.config.settings;
         let records = &mut self.records;
         self.services.export_metrics(records, &settings.metrics);
@@ -354,7 +362,7 @@ impl Agent {
             self.failover.tick(&tick, &mut self.records.problems);
         }
         let mut state = self.state_after(&managed, plan);
-        self.commands.ranges.fill_in(&mut state);
+        self.preparations.fill_in(&mut state);
         self.records.state.replace(state);
         // Forget deleted VMs, but only if /etc/pve has answered: otherwise the list of guests can be outdated.
         if snapshot.cluster.quorate.value().is_some() {
@@ -375,8 +383,7 @@ impl Agent {
         State {
             failover: self.failover.answer.clone(),
             releases: self.activity().open_releases(|vm| self.kind_of(vm)),
-            power_cycles: self.commands.power_cycles(),
-            reduced_copies: self.commands.reduced_copies(),
+
             ..records.state_after(&self.process, &self.config, figures, snapshot, plan)
         }
     }
@@ -389,14 +396,14 @@ impl Agent {
     }
 
     pub(super) async fn next_input(&mut self) -> Input {
-        next_input(&mut self.changes, &mut self.commands).await
+        next_input(&mut self.changes, &mut self.commands, &mut self.preparations).await
     }
 
     /// Waits for an input, or until the visits have work. Inputs come first, so that a decision knows the changes that have ended.
     pub(super) async fn next_wake(&mut self) -> Wake {
         tokio::select! {
             biased;
-            input = next_input(&mut self.changes, &mut self.commands) => Wake::Input(input),
+            input = next_input(&mut self.changes, &mut self.commands, &mut self.preparations) => Wake::Input(input),
             () = self.inputs.until_visit() => Wake::Visit,
         }
     }
@@ -417,6 +424,7 @@ impl Agent {
                 self.finish_change(*done, None);
             }
             Input::Command(step) => step(self),
+            Input::Preparation(step) => step(self),
         }
         self.begin_waiting();
     }
@@ -582,7 +590,10 @@ impl Agent {
     /// Processes reports until no change and no command is in progress. A change or a command that started more than
     /// `time_limit` ago counts as hanging, and is not awaited. The time to unplug devices is added.
     async fn finish(&mut self, time_limit: Duration) {
-        let commands = |agent: &Self| Some(agent.commands.latest_start()? + time_limit);
+        let commands = |agent: &Self| {
+            let latest = agent.commands.latest_start().max(agent.preparations.tasks.latest_start());
+            Some(latest? + time_limit)
+        };
         while let Some(until) = self.changes.awaited_until(time_limit).max(commands(self)) {
             match timeout_at(until, self.next_input()).await {
                 Ok(input) => self.process_input(input),
@@ -614,10 +625,15 @@ impl Agent {
 }
 
 /// Waits for the next report of a change, or for the next step of a command.
-async fn next_input(changes: &mut Changes, commands: &mut Queue) -> Input {
+async fn next_input(
+    changes: &mut Changes,
+    commands: &mut Queue,
+    preparations: &mut Preparations,
+) -> Input {
     tokio::select! {
         biased;
         Some(report) = changes.next_report() => Input::ExecutorUpdate(report),
+        Some(step) = preparations.next_step() => Input::Preparation(step),
         step = commands.next_step() => Input::Command(step),
     }
 }

@@ -46,8 +46,10 @@ impl Daemon for Agent {
         self.inputs.observer.changed(vm);
     }
 
-    fn stir(&mut self, vm: VmId) {
-        self.inputs.observer.stir(vm);
+    fn end_setting_options(&mut self, vm: VmId) {
+        self.changes.activity.end_setting_options(vm);
+        self.drop_readings(vm);
+        self.preparations.outdate(vm);
     }
 
     fn delete_learned(&mut self, vm: VmId) {

@@ -19,6 +19,7 @@ mod learning;
 mod line_checks;
 mod past_peaks;
 mod peers;
+mod preparations;
 mod programs;
 mod publish;
 mod records;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use super::inspect::inspect;
 use super::{Gain, Scaling, saved_state};
 use crate::commands::account_without_daemon;
 use crate::commands::assess;
@@ -16,8 +17,8 @@ use vm_autoscale_model::{
     CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, Mib, NodeName,
     Resource, ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
-use vm_autoscale_observe::{Inspection, inspect};
 use vm_autoscale_options::{StartNode, VmConfig};
+use vm_autoscale_plans::Inspection;
 use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::hardware;
 use vm_autoscale_pve::{Datacenter, VmList, pmxcfs};

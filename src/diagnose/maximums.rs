@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::inactivity_reason;
+use super::inspect::inspect;
 use crate::commands::GUESTS_AT_ONCE;
 use futures_util::{StreamExt, stream};
 use vm_autoscale_config::{Fault, Origin, Provenance, ValidConfig};
@@ -17,7 +18,6 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     AmbiguousLimit, Amount, Cores, Moment, NodeName, Resource, Selection, VmId, VmName, VmSettings,
 };
-use vm_autoscale_observe::inspect;
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::hardware;
 use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, pmxcfs};

@@ -5,6 +5,7 @@
 mod agent;
 mod formats;
 mod guest;
+mod inspect;
 mod leftovers;
 mod maximums;
 mod opt_in;

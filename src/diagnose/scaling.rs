@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use vm_autoscale_model::{ConfiguredOptions, Method, Mib, Resource, VmSettings};
-use vm_autoscale_observe::Inspection;
 use vm_autoscale_options::{Hotplug, VmConfig};
+use vm_autoscale_plans::Inspection;
 
 /// The conditions under which the agent scales one guest.
 pub(crate) struct Scaling {

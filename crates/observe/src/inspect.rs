@@ -1,23 +1,16 @@
-//! Inspects one guest once, for commands: the capabilities of its methods, and the settings that would extend them.
+//! Reads one guest once, for commands.
 
 use std::time::Duration;
-
-use serde::Serialize;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
-    Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
-    NodeName, Power, Reading, Resource, VmId, VmName, VmSettings, VmView,
+    Capabilities, CapabilityCause, Mib, Moment, NodeName, Power, Reading, VmId, VmView,
 };
-use vm_autoscale_options::TargetSize;
-use vm_autoscale_options::advice::{VirtioMemUse, growth_range};
-use vm_autoscale_options::{
-    Advice, Hotplug, Methods, StartNodes, VmConfig, advise, container_capabilities,
-};
+use vm_autoscale_options::VmConfig;
+use vm_autoscale_pve::pmxcfs;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
-use vm_autoscale_pve::{Running, capabilities, pmxcfs};
 
 use super::container;
 use super::guest::{self, GuestSystem, StatsTracker};
@@ -27,90 +20,15 @@ const TRIES: u32 = 5;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The remark about a VM with auto-ballooning.
-pub const AUTO_BALLOONING: &str =
-    "Proxmox VE also changes the balloon (shares is not 0), until the agent changes it";
-
-#[derive(Debug, Clone, Serialize, schemars::JsonSchema)]
-pub struct Inspection {
-    /// The number of the guest. The output contains it already.
-    #[serde(skip)]
-    pub vmid: VmId,
-    pub kind: GuestKind,
-    pub name: VmName,
-    /// Whether the guest runs on this node.
-    pub running: bool,
-    #[serde(flatten)]
-    pub can: Capabilities,
-    /// The settings that give the methods more range after a power cycle. The guest starts with each of them. Settings
-    /// that already wait for a power cycle are not repeated.
-    pub advice: Advice,
-    /// The options that already wait for a power cycle.
-    pub pending: Vec<String>,
-    /// The present need of the guest, or the reason why it is unknown.
-    #[serde(skip)]
-    pub need: Result<Mib, String>,
-    /// See [`VmReadings::allocated`].
-    #[serde(skip)]
-    pub balloon: Option<Mib>,
-    /// Remarks about the guest, as sentences.
-    pub hints: Vec<String>,
-    #[serde(skip)]
-    pub config: VmConfig,
-    /// The readings of a VM from which all this follows.
-    #[serde(skip)]
-    pub readings: Option<VmReadings>,
-}
-
-impl Inspection {
-    /// Whether the guest is a Windows whose balloon service may be still to start.
-    pub fn is_windows_booting(&self) -> bool {
-        self.config.is_windows() && self.readings.as_ref().is_some_and(|it| it.may_be_booting)
-    }
-
-    /// What a container with `config` can do while it runs on this node. That needs no reading of the container.
-    pub fn of_container(vm: VmId, config: VmConfig, places: &StartNodes) -> Self {
-        let cpus = places.here.cpus.unwrap_or(config.cores);
-        let node = (cpus, places.memory.unwrap_or(Mib(u64::MAX)));
-        let readings = ContainerReadings {
-            power: Power::Running,
-            can: Capabilities {
-                container: container_capabilities(&config, config.configured_options().cores, node),
-                ..Capabilities::none(CapabilityCause::OnlyForVms)
-            },
-            need: Err(CapabilityCause::NotRead.into()),
-            most_used: None,
-            limit: Err(CapabilityCause::NotRead.into()),
-        };
-        readings.inspection(vm, config)
-    }
-}
-
-/// Inspects `vm` on `node`. `own` contains its limits, and `places` are the nodes on which it can start. The advice is for the `configured`
-/// sizes, where the agent has replaced them.
-pub async fn inspect(
-    layout: &Layout,
-    node: &NodeName,
-    vm: VmId,
-    own: &VmSettings,
-    configured: Option<ConfiguredOptions>,
-    places: Result<StartNodes, String>,
-) -> Result<Inspection, String> {
+/// Reads the configuration of `vm` on `node`, with a time limit.
+pub async fn read_config(layout: &Layout, node: &NodeName, vm: VmId) -> Result<VmConfig, String> {
     let node = node.clone();
     let read = move |layout: &Layout| {
         let text = pmxcfs::read_vm_config(layout, &node, vm).map_err(|e| e.to_string())?;
         let text = text.ok_or_else(|| format!("VM {vm} has no configuration on node {node}"))?;
         Ok(VmConfig::parse(&text))
     };
-    let config = read_files(layout, vm, read).await?;
-    if config.kind() == GuestKind::Lxc {
-        let readings = ContainerReadings::read(layout, vm, &config).await?;
-        return Ok(readings.inspection(vm, config));
-    }
-    let places = places?;
-    let readings = VmReadings::read(layout, vm, &config).await?;
-    let configured = configured.unwrap_or(config.configured_options());
-    Ok(readings.inspection(vm, config, own, &configured, &places))
+    read_files(layout, vm, read).await
 }
 
 fn check_readable(vm: VmId, config: &VmConfig) -> Result<(), String> {
@@ -139,24 +57,6 @@ impl ContainerReadings {
         let config = config.clone();
         let read = move |layout: &Layout| Ok(container::read_container(layout, vm, &config));
         read_files(layout, vm, read).await
-    }
-
-    fn inspection(self, vm: VmId, config: VmConfig) -> Inspection {
-        let stopped = || CapabilityCause::NotRunning.into();
-        Inspection {
-            vmid: vm,
-            kind: config.kind(),
-            name: config.name.clone(),
-            running: self.power == Power::Running,
-            can: self.can,
-            advice: Advice::default(),
-            pending: config.pending.clone(),
-            need: self.need.and_then(|need| need.ok_or_else(stopped)),
-            balloon: None,
-            hints: Vec::new(),
-            readings: None,
-            config,
-        }
     }
 }
 
@@ -230,8 +130,17 @@ impl VmReadings {
         self.answers.is_some()
     }
 
-    fn answered(&self) -> Option<&Answers> {
+    pub fn answered(&self) -> Option<&Answers> {
         self.answers.as_ref()?.as_ref().ok()
+    }
+
+    /// The remark about a guest whose need can be a cache of its own. Windows reports only the part of its file cache that is in use at the
+    /// moment, and the total of a deflating guest includes its balloon.
+    pub fn own_cache(&self, config: &VmConfig) -> Option<String> {
+        if GuestSystem::of(config, self.deflates_on_oom) != GuestSystem::Linux {
+            return None;
+        }
+        own_cache(self.answered()?.guest_stats.as_ref().ok()?.as_ref()?)
     }
 
     /// Whether the balloon driver sends the statistics of Linux.
@@ -268,106 +177,6 @@ impl VmReadings {
             Reading::Unknown(why) => Err(why),
         }
     }
-
-    /// The inspection of the VM `vm` with this `config`, the limits in `own` and the `configured` sizes. It must start
-    /// on each of the `places`.
-    pub fn inspection(
-        &self,
-        vm: VmId,
-        config: VmConfig,
-        own: &VmSettings,
-        configured: &ConfiguredOptions,
-        places: &StartNodes,
-    ) -> Inspection {
-        let runs = self.runs();
-        let listed_vcpus = || Some(self.answered()?.vcpus.as_ref().ok()?.len() as u32);
-        let running = self.answers.as_ref().map(|answers| Running {
-            answers: answers.as_ref().map_err(String::as_str),
-            vcpus: self.vcpus.or_else(listed_vcpus),
-            now: self.at,
-            dimm_limits: places.here.limits,
-        });
-        let known = self.with_known_system(&config);
-        let next = known.next_as_configured(configured);
-        let limits = Limits::widest(own, &next.configured_options());
-        let wish = TargetSize {
-            cpu: limits.cpu_max,
-            memory: limits.memory_max,
-            // The settings that the capabilities name must start on each node, too.
-            host_cpus: places.cpus().unwrap_or(1),
-        };
-        let can = capabilities(&config, running, wish);
-        let automatic =
-            runs && config.auto_ballooning().can_lower() && can.balloon.obstacle().is_none();
-        let system = GuestSystem::of(&config, self.deflates_on_oom);
-        let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
-        let advice = advice(
-            vm,
-            &next,
-            places,
-            wish,
-            Methods::wanted_by(own, configured),
-            has_device.then_some(&can.balloon),
-        );
-        Inspection {
-            vmid: vm,
-            kind: config.kind(),
-            name: config.name.clone(),
-            running: runs,
-            can,
-            advice,
-            pending: config.pending_changes(configured),
-            hints: balloon_remarks(self.answered(), system, automatic),
-            need: self.need(&config),
-            balloon: self.allocated(),
-            readings: Some(self.clone()),
-            config,
-        }
-    }
-}
-
-/// The advice for a VM that starts with `next`. `balloon` tells whether its
-/// driver answers, if that can be seen.
-fn advice(
-    vm: VmId,
-    next: &VmConfig,
-    places: &StartNodes,
-    wish: TargetSize,
-    mut methods: Methods,
-    balloon: Option<&Capability>,
-) -> Advice {
-    let silence = balloon.and_then(Capability::obstacle);
-    let needs_driver = if next.is_windows() {
-        // Only its statistics show whether Windows boots with its DIMMs.
-        methods.dimms && !methods.ceiling && !next.hotplug.contains(&Hotplug::Memory)
-    } else {
-        methods.ceiling || methods.virtio_mem == VirtioMemUse::Required
-    };
-    let silence = if needs_driver && wish.memory > next.memory { silence } else { None };
-    if silence.is_some() {
-        methods.ceiling = false;
-        methods.dimms = false;
-        methods.virtio_mem = VirtioMemUse::Ignored;
-    }
-    let mut advice = advise(vm, next, places, wish, methods);
-    if let Some(why) = silence {
-        let what = "more memory, until the balloon driver answers";
-        advice.refuse(Resource::Memory, what, why.to_string());
-    }
-    let prepared = advice.applied_to(next);
-    advice.growth = growth_range(&prepared, places, wish, methods);
-    advice.growth_at_next_start = growth_range(next, places, wish, methods);
-    advice
-}
-
-/// The remarks about a VM. `automatic`: Proxmox VE also changes its balloon.
-fn balloon_remarks(answers: Option<&Answers>, system: GuestSystem, automatic: bool) -> Vec<String> {
-    let stats = answers.and_then(|answers| answers.guest_stats.as_ref().ok()?.as_ref());
-    let automatic = automatic.then(|| AUTO_BALLOONING.to_owned());
-    // Windows reports only the part of its file cache that is in use at the moment. The total of a deflating guest
-    // includes its balloon.
-    let cache = if system == GuestSystem::Linux { stats.and_then(own_cache) } else { None };
-    cache.into_iter().chain(automatic).collect()
 }
 
 /// A guest that uses most of its memory and has almost no page cache can have a cache of its own. The ZFS ARC and the

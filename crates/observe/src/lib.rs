@@ -28,10 +28,7 @@ mod workers;
 pub use assemble::{DaemonInputs, Readings};
 pub use container::read_container;
 pub use files::ReadSizes;
-pub use inspect::{
-    AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, moved_balloon,
-    reduced_balloon,
-};
+pub use inspect::{ContainerReadings, VmReadings, moved_balloon, read_config, reduced_balloon};
 pub use observer::Observer;
 pub use once::snapshot_of_node;
 pub use survey::{GuestReading, LocalGuest, Survey};

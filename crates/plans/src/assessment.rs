@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::Inspection;
 use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::{
     Actor, AdminLimits, Bound, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
@@ -9,7 +10,6 @@ use vm_autoscale_model::{
     Mib, Mode, Moment, NodeObstacle, PlugFault, RequestedLimits, Resource, Selection, UserLimits,
     VmSettings,
 };
-use vm_autoscale_observe::Inspection;
 use vm_autoscale_options::advice::resize::size_of;
 use vm_autoscale_options::{Hotplug, Methods};
 use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges};
@@ -255,7 +255,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
         if driver_obstacle.is_some() {
             wanted.memory.method = MemoryMethod::Off;
         }
-        let mut found = readings.inspection(guest.vm, config, &wanted, &configured, &places);
+        let mut found =
+            Inspection::of_vm(readings, guest.vm, config, &wanted, &configured, &places);
         if let Some(why) = driver_obstacle {
             found.advice.refuse(Resource::Memory, "more memory", why.to_owned());
         }

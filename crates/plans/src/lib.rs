@@ -13,6 +13,7 @@ mod automatic;
 mod ceiling;
 mod held_memory;
 mod inputs;
+mod inspection;
 mod prepare;
 mod reach;
 mod release;
@@ -28,6 +29,7 @@ use vm_autoscale_model::Mib;
 pub use assessment::{Assessment, Due};
 pub use held_memory::{HELD_FOR_START, HeldMemory, memory_at_start};
 pub use inputs::{CommandReadings, Inputs, Needed};
+pub use inspection::{AUTO_BALLOONING, Inspection};
 pub use prepare::{Prepare, PrepareOrder, UndoPrepare};
 pub use release::{
     Release, dimms_missing, is_listed, may_online_vcpus, released_size, without_opt_in,

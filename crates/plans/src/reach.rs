@@ -1,12 +1,12 @@
 //! Compares the range that the limits of a guest ask for with the one that it can reach: now, after its next power cycle,
 //! and once it is prepared. The first of these steps that gains something removes the hindrance.
 
+use crate::Inspection;
 use vm_autoscale_model::{
     Amount, Capability, CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange,
     GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, NodeObstacle, Reach,
     Resource, ScalingRange, Span, VmSettings,
 };
-use vm_autoscale_observe::Inspection;
 use vm_autoscale_options::Hotplug;
 use vm_autoscale_options::advice::resize::size_of;
 

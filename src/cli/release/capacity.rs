@@ -1,39 +1,17 @@
 //! The message about releases for which the node lacks memory.
 
 use crate::cli::status::read_state;
-use crate::cli::{etc_pve, words};
-use crate::commands::{account_without_daemon, offline};
-use vm_autoscale_cluster::{Mounted, OwnedConfig};
+use crate::cli::{block_on, etc_pve, words};
+use crate::commands::release_many::shortfall;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Mib, VmId, VmRef};
-use vm_autoscale_plans::released_size;
-
-/// The memory that the node lacks for the release of all `waiting` VMs, and a few VMs whose stop or migration frees it.
-/// Blocks.
-fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), String> {
-    let node = vm_autoscale_pve::node_name(layout).map_err(|e| e.to_string())?;
-    let (settings, _) = offline::settings_for_release(layout).map_err(|e| e.to_string())?;
-    let mut account = account_without_daemon(layout, &node, &settings)?;
-    account.count_balloons(&crate::cli::block_on(offline::still_reduced_vms(layout, &node))??);
-    let files = Mounted::new(layout.clone());
-    let read = |vm| OwnedConfig::read(&files, &node, vm).map_err(|e| e.to_string());
-    for vm in waiting {
-        account.commit(*vm, released_size(&read(*vm)?).unwrap_or_default());
-    }
-    let (lacks, to_move) = account.shortfall();
-    let named = |id| {
-        let config = read(id).map(|guest| guest.config).unwrap_or_default();
-        VmRef { id, kind: config.kind(), name: config.name, tags: config.tags }
-    };
-    Ok((lacks, to_move.into_iter().map(named).collect()))
-}
+use vm_autoscale_model::VmId;
 
 /// Says what the `waiting` VMs lack, which VMs to stop or migrate, and what happens to the waiting ones meanwhile.
 pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> String {
     let state = if !is_offline { read_state(layout).ok() } else { None };
     let files = layout.clone();
     let vms = waiting.to_vec();
-    let read = etc_pve::with_deadline(move || shortfall(&files, &vms));
+    let read = etc_pve::with_deadline(move || block_on(shortfall(&files, &vms)).flatten());
     let (subject, size, them) = match waiting {
         [vm] => (format!("VM {vm} is"), "its configured size", "it"),
         _ => (format!("VMs {} are", words::ranges(waiting)), "their configured sizes", "them"),

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Context, Daemon, queue};
+use crate::commands::{Context, Daemon};
+use crate::daemon::agent::Agent;
 use vm_autoscale_cluster::SelectionDifferences;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{Problem, Settings, VmId};
@@ -26,20 +27,20 @@ pub(super) struct Selections {
 }
 
 /// Compares the rules of this node with those of the others, if that is due.
-pub(super) fn compare_if_due(daemon: &mut dyn Daemon) {
-    if daemon.state().is_none() || daemon.not_quorate().is_some() || daemon.queue().is_closed {
+pub(super) fn compare_if_due(agent: &mut Agent) {
+    if agent.state().is_none() || agent.not_quorate().is_some() || agent.commands.is_closed {
         return;
     }
-    let Context { layout, settings, .. } = daemon.context();
-    let prepared = daemon.queue().prepared_vms();
-    let last = &mut daemon.queue().selections.last;
+    let Context { layout, settings, .. } = agent.context();
+    let prepared = agent.preparations.next_starts.prepared_vms();
+    let last = &mut agent.preparations.selections.last;
     if last.as_ref().is_some_and(|(at, used, vms)| {
         at.elapsed() < EVERY && Arc::ptr_eq(used, &settings) && *vms == prepared
     }) {
         return;
     }
     *last = Some((Instant::now(), Arc::clone(&settings), prepared));
-    let guests: Vec<_> = daemon
+    let guests: Vec<_> = agent
         .guests()
         .local_guests()
         .filter_map(|guest| Some((guest.id, guest.config.ok()?)))
@@ -49,17 +50,17 @@ pub(super) fn compare_if_due(daemon: &mut dyn Daemon) {
         SelectionDifferences::find::<vm_autoscale_notify::Settings>(&layout, &settings, guests)
     });
     // Other parts report the files that cannot be read.
-    queue::spawn(daemon, work, |daemon, found| {
+    agent.preparations.tasks.spawn(work, |agent, found| {
         if let Ok(Some(found)) = found {
-            report(daemon, found);
+            report(agent, found);
         }
     });
 }
 
-fn report(daemon: &mut dyn Daemon, mut found: SelectionDifferences) {
-    let prepared = daemon.queue().prepared_vms();
+fn report(agent: &mut Agent, mut found: SelectionDifferences) {
+    let prepared = agent.preparations.next_starts.prepared_vms();
     let warning = found.warning();
-    let last = &mut daemon.queue().selections;
+    let last = &mut agent.preparations.selections;
     if warning != last.logged
         && let Some(warning) = warning.as_ref()
     {
@@ -69,9 +70,9 @@ fn report(daemon: &mut dyn Daemon, mut found: SelectionDifferences) {
     found.only_there.retain(|vm, _| prepared.contains(vm));
     for vm in std::mem::replace(&mut last.not_selected, found.only_there.keys().copied().collect())
     {
-        daemon.set_problem(Problem::NotSelected(vm), None);
+        agent.set_problem(Problem::NotSelected(vm), None);
     }
     for (vm, node) in found.only_there {
-        daemon.set_problem(Problem::NotSelected(vm), Some(present::selected_only_there(&node)));
+        agent.set_problem(Problem::NotSelected(vm), Some(present::selected_only_there(&node)));
     }
 }

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use super::logged_figure::LoggedFigure;
 use super::next_start::{is_free, state_of};
-use super::{Context, Daemon, GUESTS_AT_ONCE, assess, prepare, queue};
+use crate::commands::{Context, Daemon, GUESTS_AT_ONCE, assess};
+use crate::daemon::agent::Agent;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, CountsOn, FailedPlug, GuestKind, Hindrance, LastBoot,
@@ -38,7 +39,7 @@ const CORRECT_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// The ranges of the managed guests of this node.
 #[derive(Default)]
-pub(crate) struct Ranges {
+pub(super) struct Ranges {
     guests: BTreeMap<VmId, GuestRanges>,
     /// The settings of the last tick.
     settings: Option<Arc<Settings>>,
@@ -128,7 +129,7 @@ impl PartialEq for SameConfig {
 
 impl Ranges {
     /// Adds the ranges to the guests in `state`.
-    pub(crate) fn fill_in(&self, state: &mut State) {
+    pub(super) fn fill_in(&self, state: &mut State) {
         state.released = self.released.iter().copied().collect();
         for vm in &mut state.vms {
             if let Some(guest) = self.guests.get(&vm.vmid) {
@@ -154,7 +155,6 @@ impl Ranges {
         guest.is_none_or(|guest| guest.notes.insert(note.to_owned()))
     }
 
-    /// Has `vm` assessed again, because a command can have changed its record.
     pub(super) fn outdate(&mut self, vm: VmId) {
         if let Some(guest) = self.guests.get_mut(&vm) {
             guest.facts = None;
@@ -163,23 +163,23 @@ impl Ranges {
 }
 
 /// Follows the tick that has read `snapshot`. A tick without a change reads nothing.
-pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
-    if daemon.state().is_none()
-        || daemon.queue().is_closed
+pub(super) fn follow(agent: &mut Agent, snapshot: &Snapshot) {
+    if agent.state().is_none()
+        || agent.commands.is_closed
         || snapshot.cluster.quorate.get().is_none()
     {
         return;
     }
-    let context = daemon.context();
+    let context = agent.context();
     let account = context.last_account();
-    let mut ranges = std::mem::take(&mut daemon.queue().ranges);
+    let mut ranges = std::mem::take(&mut agent.preparations.ranges);
     let earlier = ranges.settings.replace(Arc::clone(&context.settings));
     if earlier.as_ref().is_none_or(|earlier| !Arc::ptr_eq(earlier, &context.settings)) {
-        warn_of_overrides(daemon, snapshot, earlier.as_deref(), &context.settings);
+        warn_of_overrides(agent, snapshot, earlier.as_deref(), &context.settings);
         ranges.guests.values_mut().for_each(|guest| guest.facts = None);
     }
-    warn_of_unused_sections(daemon, &context.settings, &mut ranges.unused_sections);
-    log_released(daemon, &context.settings, &mut ranges.released);
+    warn_of_unused_sections(agent, &context.settings, &mut ranges.unused_sections);
+    log_released(agent, &context.settings, &mut ranges.released);
     ranges.guests.retain(|vm, _| snapshot.vms.get(vm).is_some_and(|vm| vm.owner == snapshot.node));
 
     let now = Instant::now();
@@ -191,7 +191,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         if let Some(account) = &account {
             guest.follow_node(vm, &account.counts_on, now);
         }
-        if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
+        if !is_free(agent, vm.id) || matches!(vm.power, Power::Unknown(_)) {
             continue;
         }
         let may_start = |due: &Due| {
@@ -213,10 +213,10 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
             to_start.push((vm.id, due, guest.repair == Some(true)));
             continue;
         }
-        let facts = facts(daemon, vm, snapshot, account.as_ref());
+        let facts = facts(agent, vm, snapshot, account.as_ref());
         let is_due = facts != guest.facts || guest.again.is_some_and(|again| now >= again);
         if is_due && !ranges.is_running && to_assess.len() < AT_A_TIME {
-            let readings = daemon.guests().vm_readings(vm.id);
+            let readings = agent.guests().vm_readings(vm.id);
             if readings.is_some() || vm.kind() == GuestKind::Lxc {
                 guest.facts = facts;
                 guest.again = Some(now + AGAIN_AFTER);
@@ -228,9 +228,9 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     if !ranges.is_running && ranges.preparing.is_empty() {
         log_without_range(std::mem::take(&mut ranges.without_range));
     }
-    daemon.queue().ranges = ranges;
+    agent.preparations.ranges = ranges;
     for (vm, due, doubts_dimms) in to_start {
-        start(daemon, vm, due, doubts_dimms);
+        start(agent, vm, due, doubts_dimms);
     }
     if to_assess.is_empty() {
         return;
@@ -245,19 +245,19 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     };
     let work =
         pools::RANGES.run(move || to_assess.into_iter().filter_map(assess).collect::<Vec<_>>());
-    queue::spawn(daemon, work, |daemon, found| {
-        daemon.queue().ranges.is_running = false;
+    agent.preparations.tasks.spawn(work, |agent, found| {
+        agent.preparations.ranges.is_running = false;
         let mut found = found.unwrap_or_default();
         // What the admin must do comes first.
         found.sort_by_key(|(_, it)| !it.reach.ranges.iter().any(|range| range.needs_attention));
         for (vm, assessment) in found {
-            accept(daemon, vm, assessment);
+            accept(agent, vm, assessment);
         }
     });
 }
 
 fn facts(
-    daemon: &dyn Daemon,
+    agent: &Agent,
     vm: &VmView,
     snapshot: &Snapshot,
     account: Option<&MemoryAccount>,
@@ -270,12 +270,12 @@ fn facts(
         )
     });
     Some(Facts {
-        config: SameConfig(Arc::clone(daemon.guests().config(vm.id)?)),
+        config: SameConfig(Arc::clone(agent.guests().config(vm.id)?)),
         configured: vm.configured_options,
         limits: snapshot.limits.get(&vm.id).cloned(),
         obstacles: [&vm.can.vcpus, &vm.can.balloon, &vm.can.dimm]
             .map(|can| can.obstacle().map(discriminant)),
-        leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
+        leaves_vcpus_offline: agent.state()?.leaves_vcpus_offline(vm.id),
         offline_memory: vm.memory.offline,
         last_boot: account.map(|account| account.last_boot(vm.id)),
         awaits_boot: account
@@ -299,10 +299,10 @@ fn may_prepare(vm: &VmView, due: Due, snapshot: &Snapshot) -> bool {
 }
 
 /// Makes the change that is `due` in `vm`.
-fn start(daemon: &mut dyn Daemon, vm: VmId, due: Due, doubts_dimms: bool) {
+fn start(agent: &mut Agent, vm: VmId, due: Due, doubts_dimms: bool) {
     let command = Prepare::automatic(vm, due, doubts_dimms);
-    prepare::start_automatic(daemon, vm, command, move |daemon, failure| {
-        let ranges = &mut daemon.queue().ranges;
+    super::start_automatic(agent, vm, command, move |agent, failure| {
+        let ranges = &mut agent.preparations.ranges;
         ranges.preparing.remove(&vm);
         if let Some(guest) = ranges.guests.get_mut(&vm) {
             guest.due = None;
@@ -325,10 +325,10 @@ fn start(daemon: &mut dyn Daemon, vm: VmId, due: Due, doubts_dimms: bool) {
 }
 
 /// Stores the `assessment` of `vm`, and logs the lines that have changed.
-fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
-    let kind = daemon.kind_of(vm);
-    let runs = state_of(daemon, vm).is_some_and(|state| state.memory.reason != Reason::NotRunning);
-    let Some(guest) = daemon.queue().ranges.guests.get_mut(&vm) else {
+fn accept(agent: &mut Agent, vm: VmId, assessment: Assessment) {
+    let kind = agent.kind_of(vm);
+    let runs = state_of(agent, vm).is_some_and(|state| state.memory.reason != Reason::NotRunning);
+    let Some(guest) = agent.preparations.ranges.guests.get_mut(&vm) else {
         return;
     };
     let Some(facts) = &guest.facts else {
@@ -388,7 +388,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     guest.again = if has_hindrance || waits { guest.again } else { None };
     guest.ranges = ranges.into();
     if is_new_and_plain {
-        daemon.queue().ranges.without_range.insert(vm);
+        agent.preparations.ranges.without_range.insert(vm);
     }
 }
 
@@ -421,12 +421,12 @@ fn log(kind: GuestKind, vm: VmId, ranges: &[&ScalingRange]) {
 /// Warns about each guest whose limits from `manage` override the new `settings`. An exception to a profile is what `manage` is
 /// for, so a guest without a section counts only if these values differ from the `earlier` ones.
 fn warn_of_overrides(
-    daemon: &dyn Daemon,
+    agent: &Agent,
     snapshot: &Snapshot,
     earlier: Option<&Settings>,
     settings: &Settings,
 ) {
-    let guests = daemon.guests();
+    let guests = agent.guests();
     for (vm, limits) in snapshot.limits.iter().filter(|(vm, _)| guests.is_here(**vm)) {
         let overridden = |settings: &Settings| match settings.selection(&guests.candidate(*vm)?) {
             Selection::Managed(own) => Some(limits.admin.overridden(&own)),
@@ -438,16 +438,16 @@ fn warn_of_overrides(
         if settings.vms.contains_key(vm) || earlier.is_some_and(|it| overridden(it) != Some(values))
         {
             let line = overridden_by_manage(*vm, limits.admin, values);
-            tracing::warn!(VMID = vm.get(), "{} {vm} {line}", daemon.kind_of(*vm));
+            tracing::warn!(VMID = vm.get(), "{} {vm} {line}", agent.kind_of(*vm));
         }
     }
 }
 
 /// Warns once about each section under `vms` whose guest does not exist, or is on this node and not managed.
-fn warn_of_unused_sections(daemon: &dyn Daemon, settings: &Settings, warned: &mut BTreeSet<VmId>) {
-    let guests = daemon.guests();
+fn warn_of_unused_sections(agent: &Agent, settings: &Settings, warned: &mut BTreeSet<VmId>) {
+    let guests = agent.guests();
     let earlier = std::mem::take(warned);
-    for vm in settings.vms.keys().copied().filter(|vm| state_of(daemon, *vm).is_none()) {
+    for vm in settings.vms.keys().copied().filter(|vm| state_of(agent, *vm).is_none()) {
         let why = if guests.exists(vm) {
             let guest = if guests.is_here(vm) { guests.candidate(vm) } else { None };
             guest.and_then(|guest| settings.unused_section(&guest))
@@ -460,14 +460,14 @@ fn warn_of_unused_sections(daemon: &dyn Daemon, settings: &Settings, warned: &mu
         let Some(why) = why else { continue };
         warned.insert(vm);
         if !earlier.contains(&vm) {
-            tracing::warn!(VMID = vm.get(), "{} {vm} {why}", daemon.kind_of(vm));
+            tracing::warn!(VMID = vm.get(), "{} {vm} {why}", agent.kind_of(vm));
         }
     }
 }
 
 /// Logs each guest of this node that stays released although `select.vms` has it, once.
-fn log_released(daemon: &dyn Daemon, settings: &Settings, logged: &mut BTreeSet<VmId>) {
-    let guests = daemon.guests();
+fn log_released(agent: &Agent, settings: &Settings, logged: &mut BTreeSet<VmId>) {
+    let guests = agent.guests();
     let is_selected = |vm: &VmId| {
         guests.is_here(*vm)
             && guests.candidate(*vm).is_some_and(|guest| settings.is_released_but_listed(&guest))
@@ -477,7 +477,7 @@ fn log_released(daemon: &dyn Daemon, settings: &Settings, logged: &mut BTreeSet<
     match new[..] {
         [] => {}
         [vm] => {
-            tracing::info!(VMID = vm.get(), "{} {vm} {}", daemon.kind_of(vm), stays_released(vm))
+            tracing::info!(VMID = vm.get(), "{} {vm} {}", agent.kind_of(vm), stays_released(vm))
         }
         _ => tracing::info!("{}", present::stay_released(&new)),
     }

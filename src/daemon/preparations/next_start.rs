@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Context, Daemon, corrections, queue};
+use super::corrections;
+use crate::commands::{Context, Daemon};
+use crate::daemon::agent::Agent;
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestAgentUse, Mib, Problem, Reason, Selection, VmId};
 use vm_autoscale_options::{Hotplug, VmConfig};
-use vm_autoscale_preparation::{NextStart, Repair};
+use vm_autoscale_preparation::NextStart;
 use vm_autoscale_pve::hardware;
 use vm_autoscale_record::{ReducedCopy, VmState};
 
@@ -33,26 +35,26 @@ pub(super) struct NextStarts {
     is_running: bool,
 }
 
-impl queue::Queue {
+impl NextStarts {
     /// The guests with values of this program that wait for a power cycle.
-    pub(crate) fn power_cycles(&self) -> Vec<VmId> {
-        let waiting = self.next_starts.found.iter().filter(|(_, found)| found.waits);
+    pub(super) fn power_cycles(&self) -> Vec<VmId> {
+        let waiting = self.found.iter().filter(|(_, found)| found.waits);
         waiting.map(|(vm, _)| *vm).collect()
     }
 
     /// The prepared VMs of this node.
     pub(super) fn prepared_vms(&self) -> Vec<VmId> {
-        let prepared = self.next_starts.found.iter().filter(|(_, found)| found.is_prepared);
+        let prepared = self.found.iter().filter(|(_, found)| found.is_prepared);
         prepared.map(|(vm, _)| *vm).collect()
     }
 
     /// The clones of scaled-down guests whose configured size is recorded only in their notes.
-    pub(crate) fn reduced_copies(&self) -> Vec<ReducedCopy> {
+    pub(super) fn reduced_copies(&self) -> Vec<ReducedCopy> {
         let copy = |(vm, found): (&VmId, &Aftermath)| {
             let command = found.restore_command.clone()?;
             Some(ReducedCopy { vmid: *vm, command })
         };
-        self.next_starts.found.iter().filter_map(copy).collect()
+        self.found.iter().filter_map(copy).collect()
     }
 }
 
@@ -65,26 +67,26 @@ struct Checked {
 }
 
 /// Starts the check of the VMs whose configuration has changed. A tick without a change reads nothing.
-pub(super) fn check_changed(daemon: &mut dyn Daemon) {
-    if daemon.state().is_none()
-        || daemon.not_quorate().is_some()
-        || daemon.queue().next_starts.is_running
+pub(super) fn check_changed(agent: &mut Agent) {
+    if agent.state().is_none()
+        || agent.not_quorate().is_some()
+        || agent.preparations.next_starts.is_running
     {
         return;
     }
-    let mut checked = std::mem::take(&mut daemon.queue().next_starts.checked);
-    let due = find_due(daemon, &mut checked);
-    for (vm, _) in checked.extract_if(.., |vm, _| !daemon.guests().is_here(*vm)).collect::<Vec<_>>()
+    let mut checked = std::mem::take(&mut agent.preparations.next_starts.checked);
+    let due = find_due(agent, &mut checked);
+    for (vm, _) in checked.extract_if(.., |vm, _| !agent.guests().is_here(*vm)).collect::<Vec<_>>()
     {
-        daemon.set_problem(Problem::NextStart(vm), None);
-        daemon.queue().next_starts.found.remove(&vm);
+        agent.set_problem(Problem::NextStart(vm), None);
+        agent.preparations.next_starts.found.remove(&vm);
     }
-    daemon.queue().next_starts.checked = checked;
+    agent.preparations.next_starts.checked = checked;
     if due.is_empty() {
         return;
     }
 
-    let Context { layout, node, .. } = daemon.context();
+    let Context { layout, node, .. } = agent.context();
     let vms = due.clone();
     let work = pools::NEXT_START.run(move || {
         let hardware = hardware::start_node(&layout);
@@ -96,45 +98,45 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
         };
         vms.into_iter().map(check).collect::<Vec<_>>()
     });
-    daemon.queue().next_starts.is_running = true;
-    queue::spawn(daemon, work, |daemon, found| {
-        daemon.queue().next_starts.is_running = false;
+    agent.preparations.next_starts.is_running = true;
+    agent.preparations.tasks.spawn(work, |agent, found| {
+        agent.preparations.next_starts.is_running = false;
         let mut found = found.unwrap_or_default().into_iter();
         for (vm, state) in due {
             let (found, needs_correction) = found.next().flatten().unzip();
             // The loop of the ranges corrects a managed VM, unless it is locked.
             let is_in_loop = state.is_managed
                 && found.as_ref().is_none_or(|found| !found.is_hibernated_with_pending);
-            follow_up(daemon, vm, state, found);
+            follow_up(agent, vm, state, found);
             if needs_correction == Some(true) && !is_in_loop {
-                corrections::start(daemon, vm);
+                corrections::start(agent, vm);
             }
         }
     });
 }
 
 /// The state of `vm`, if the agent of this node manages it.
-pub(super) fn state_of(daemon: &dyn Daemon, vm: VmId) -> Option<&VmState> {
-    let state = daemon.state()?;
+pub(super) fn state_of(agent: &Agent, vm: VmId) -> Option<&VmState> {
+    let state = agent.state()?;
     let place = state.vms.binary_search_by_key(&vm, |it| it.vmid).ok()?;
     state.vms.get(place).filter(|it| it.node == state.node)
 }
 
-pub(super) fn is_free(daemon: &dyn Daemon, vm: VmId) -> bool {
-    !daemon.activity().is_changing(vm) && !daemon.activity().is_reserved(vm)
+pub(super) fn is_free(agent: &Agent, vm: VmId) -> bool {
+    !agent.activity().is_changing(vm) && !agent.activity().is_reserved(vm)
 }
 
 /// The guests to check, each with its state. They count as `checked` from now on.
-fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(VmId, GuestState)> {
+fn find_due(agent: &Agent, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(VmId, GuestState)> {
     let mut due = Vec::new();
     let now = Instant::now();
-    let settings = daemon.context().settings;
-    let others: BTreeSet<_> = daemon.guests().running_others().map(|(_, vm)| vm.id).collect();
-    for guest in daemon.guests().local_guests() {
+    let settings = agent.context().settings;
+    let others: BTreeSet<_> = agent.guests().running_others().map(|(_, vm)| vm.id).collect();
+    for guest in agent.guests().local_guests() {
         let vm = guest.id;
         let Ok(config) = guest.config else { continue };
         let last = checked.get(&vm);
-        let managed = state_of(daemon, vm);
+        let managed = state_of(agent, vm);
         let has_dimms = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
         let has = managed.and_then(|state| state.memory.allocation.get());
         let has = has.map(|has| Mib::from_f64(has.value()));
@@ -144,7 +146,7 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
             && last.is_some_and(|last| last.has_untried_dimms || !has_dimms(&last.config));
         // The guest agent brings DIMMs online only after the boot.
         let needs_guest_agent = || {
-            let selection = daemon.guests().candidate(vm).map(|guest| settings.selection(&guest));
+            let selection = agent.guests().candidate(vm).map(|guest| settings.selection(&guest));
             matches!(selection, Some(Selection::Managed(own)) if own.guest_agent == GuestAgentUse::Online)
         };
         let is_offline = managed.is_some_and(|state| state.memory.target.is_none())
@@ -166,7 +168,7 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
         if !is_checked
             && due.len() < AT_A_TIME
             && (config.lock.is_none() || config.is_hibernated())
-            && is_free(daemon, vm)
+            && is_free(agent, vm)
         {
             due.push((vm, state));
             let again = None;
@@ -177,35 +179,27 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
 }
 
 /// Reports what a check has `found`. Other parts report the files that a check cannot read.
-fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option<Aftermath>) {
+fn follow_up(agent: &mut Agent, vm: VmId, state: GuestState, found: Option<Aftermath>) {
     if found.as_ref().is_none_or(|found| found.next_start != NextStart::default())
-        && let Some(checked) = daemon.queue().next_starts.checked.get_mut(&vm)
+        && let Some(checked) = agent.preparations.next_starts.checked.get_mut(&vm)
     {
         checked.again = Some(Instant::now() + AGAIN_AFTER);
     }
-    if !daemon.guests().is_here(vm) {
+    if !agent.guests().is_here(vm) {
         return;
     }
     let Some(aftermath) = found else {
         return;
     };
     let found = aftermath.next_start.clone();
-    daemon.queue().next_starts.found.insert(vm, aftermath);
+    agent.preparations.next_starts.found.insert(vm, aftermath);
     // Set the problem even if a repair follows: a successful one clears it before it is reported.
     let sentences = found.sentences(vm);
-    daemon
+    agent
         .set_problem(Problem::NextStart(vm), (!sentences.is_empty()).then(|| sentences.join("; ")));
 
     if state.is_managed {
         let repair = (!found.repairs.is_empty()).then_some(state.doubts_dimms);
-        let queue = daemon.queue();
-        queue.needs_decision |= queue.ranges.order_repair(vm, repair);
-    }
-}
-
-/// Writes the `repairs` that were made to the journal.
-pub(super) fn log(vm: VmId, repairs: &[Repair]) {
-    for line in repairs.iter().filter_map(|repair| repair.report(vm)) {
-        tracing::info!(VMID = vm.get(), "VM {vm}: {line}");
+        agent.commands.needs_decision |= agent.preparations.ranges.order_repair(vm, repair);
     }
 }
