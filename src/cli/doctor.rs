@@ -11,8 +11,8 @@ use crate::diagnose::{DoctorReport, Gain, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Amount, Capability, Finding, GuestKind, Hindrance, Method, NodeName, Subject, Viewer, VmId,
+    counted, how_to_begin,
 };
-use vm_autoscale_model::{counted, how_to_begin};
 use vm_autoscale_present::{command_for_each, power_cycle_step, shared_texts};
 
 /// The largest number of guests whose methods are listed. More of them would bury the findings.

@@ -13,10 +13,9 @@ use crate::diagnose::inactivity_reason;
 use vm_autoscale_cluster::{LastChange, Mounted, OwnedConfig, VmFacts};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::span;
 use vm_autoscale_model::{
     Actor, Amount, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem, Reading, VmId,
-    sanitize,
+    sanitize, span,
 };
 use vm_autoscale_plans::AUTO_BALLOONING;
 use vm_autoscale_present::{

@@ -13,8 +13,7 @@ use super::{CommandResult, agent, print_stderr, show};
 use vm_autoscale_api::Hinted;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Cores, GuestKind, Hint, Mib, VmId};
+use vm_autoscale_model::{Cores, GuestKind, Hint, Mib, VmId, span};
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.

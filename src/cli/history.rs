@@ -14,8 +14,7 @@ use vm_autoscale_api::MOST_EVENTS;
 use vm_autoscale_cluster::report_path;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Event, NodeName, VmId, Zone};
+use vm_autoscale_model::{Event, NodeName, VmId, Zone, counted};
 use vm_autoscale_pve::ssh;
 use vm_autoscale_record::events;
 

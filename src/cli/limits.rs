@@ -14,7 +14,8 @@ use vm_autoscale_config::Scalar;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AllowedLimits, Amount, Bound, Cores, GuestKind, Mib, RequestedLimits, Span, UserLimit, VmId,
+    AllowedLimits, Amount, Cores, GuestKind, LimitValue, Mib, RequestedLimits, Span, UserLimit,
+    VmId,
 };
 
 #[derive(Debug, clap::Args)]
@@ -58,11 +59,12 @@ pub(super) const ARGUMENTS: [&str; 6] =
 impl Args {
     /// The message about a minimum above its maximum.
     pub(super) fn contradiction(&self) -> Option<String> {
-        let cpu = reversed("cpu", self.min_cpu.map(Bound::Size), self.max_cpu.map(Bound::Size));
+        let cpu =
+            reversed("cpu", self.min_cpu.map(LimitValue::Size), self.max_cpu.map(LimitValue::Size));
         cpu.or(reversed(
             "memory",
-            self.min_memory.map(Bound::Size),
-            self.max_memory.map(Bound::Size),
+            self.min_memory.map(LimitValue::Size),
+            self.max_memory.map(LimitValue::Size),
         ))
     }
 }
@@ -70,8 +72,8 @@ impl Args {
 /// The message if `--min-RESOURCE` is above `--max-RESOURCE`.
 pub(super) fn reversed<T: Scalar + Copy + Ord>(
     resource: &str,
-    min: Option<Bound<T>>,
-    max: Option<Bound<T>>,
+    min: Option<LimitValue<T>>,
+    max: Option<LimitValue<T>>,
 ) -> Option<String> {
     let (min, max) = min.zip(max).filter(|(min, max)| min.is_above(*max))?;
     let min = min.show();

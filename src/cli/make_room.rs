@@ -13,8 +13,7 @@ use vm_autoscale_api::MemoryHeld;
 use vm_autoscale_config::Scalar;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_model::{Mib, VmId, order, span};
 use vm_autoscale_record::State;
 
 /// The longest wait for the memory.
@@ -65,8 +64,8 @@ pub(super) struct MakeRoomResult {
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let fields = match args.start {
-        Start::Guest(vmid) => json!({ "vmid": vmid }),
-        Start::Memory(memory) => json!({ "memory": memory }),
+        Start::Guest(vmid) => json!(order::MakeRoom { vmid: Some(vmid), memory: None }),
+        Start::Memory(memory) => json!(order::MakeRoom { vmid: None, memory: Some(memory) }),
     };
     if agent::is_absent(layout) {
         return Err(

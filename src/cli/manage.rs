@@ -17,15 +17,14 @@ use super::{
     read_active_settings, show,
 };
 use crate::diagnose::{measure, unknown_profile};
-use vm_autoscale_api::Managed;
 use vm_autoscale_api::text::managed;
+use vm_autoscale_api::{ManageBody, Managed};
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_config::WrittenLimit;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::how_to_begin;
 use vm_autoscale_model::{
-    AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Hindrance, Mib, RequestedLimits,
-    Resource, VmId,
+    AdminLimits, AmbiguousLimit, Cores, CpuMethod, Hindrance, LimitValue, Mib, RequestedLimits,
+    Resource, VmId, how_to_begin,
 };
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::{VmList, pmxcfs};
@@ -40,11 +39,11 @@ pub(super) struct Args {
     #[arg(long, value_name = "PROFILE")]
     profile: Option<String>,
     /// Keep at least this: 2, or 50% of the configured size. With a maximum too, idle guests shrink to it
-    #[arg(long, value_name = "CORES", value_parser = size::<Bound<Cores>>, conflicts_with = "cpu")]
-    min_cpu: Option<Bound<Cores>>,
+    #[arg(long, value_name = "CORES", value_parser = size::<LimitValue<Cores>>, conflicts_with = "cpu")]
+    min_cpu: Option<LimitValue<Cores>>,
     /// Let busy guests grow to this: 8, or 200% of the configured size
-    #[arg(long, value_name = "CORES", value_parser = size::<Bound<Cores>>, conflicts_with = "cpu")]
-    max_cpu: Option<Bound<Cores>>,
+    #[arg(long, value_name = "CORES", value_parser = size::<LimitValue<Cores>>, conflicts_with = "cpu")]
+    max_cpu: Option<LimitValue<Cores>>,
     /// Keep at least this: 2GiB, or 50% of the configured size. With a maximum too, idle guests shrink to it
     #[arg(long, value_name = "SIZE", value_parser = size::<WrittenLimit<Mib>>, conflicts_with = "memory")]
     min_memory: Option<WrittenLimit<Mib>>,
@@ -52,8 +51,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "SIZE", value_parser = size::<WrittenLimit<Mib>>, conflicts_with = "memory")]
     max_memory: Option<WrittenLimit<Mib>>,
     /// Both CPU limits as a range: 2..200%. An end that is left out is removed, so `--cpu ..` removes both limits
-    #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Cores>>, hide_short_help = true)]
-    cpu: Option<RequestedLimits<Bound<Cores>>>,
+    #[arg(long, value_name = "MIN..MAX", value_parser = limits::<LimitValue<Cores>>, hide_short_help = true)]
+    cpu: Option<RequestedLimits<LimitValue<Cores>>>,
     /// Both memory limits as a range: 2GiB..150%; `--memory ..` removes both limits
     #[arg(long, value_name = "MIN..MAX", value_parser = limits::<WrittenLimit<Mib>>, hide_short_help = true)]
     memory: Option<RequestedLimits<WrittenLimit<Mib>>>,
@@ -144,19 +143,20 @@ fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed
     };
     let cpu = cpu.or(args.cpu);
     if may_ask(args) {
-        let preview = json!({ "cpu": cpu, "memory": memory, "dry_run": true });
+        let preview = json!(ManageBody { cpu, memory, dry_run: true, ..ManageBody::default() });
         // The command itself reports why it cannot be done.
         if let Ok(preview) = agent::send_command(layout, Method::POST, &path, preview) {
             confirm_maximums(layout, guest, &preview)?;
         }
     }
-    let fields = json!({
-        "profile": args.profile,
-        "cpu": cpu,
-        "memory": memory,
-        "cpu_method": args.cpu_method,
-        "prepare": args.prepare,
-        "in_group": !args.selection.names(guest),
+    let fields = json!(ManageBody {
+        profile: args.profile.clone(),
+        cpu,
+        memory,
+        cpu_method: args.cpu_method,
+        prepare: args.prepare,
+        in_group: !args.selection.names(guest),
+        dry_run: false
     });
     agent::send_command(layout, Method::POST, &path, fields)
 }

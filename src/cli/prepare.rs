@@ -14,6 +14,7 @@ use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_api::text::prepared::{Flags, has_fault};
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::order;
 use vm_autoscale_record::logging;
 
 /// Show or set the options that let VMs grow while they run
@@ -145,7 +146,12 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
         return Ok(block_on(offline::prepare(&lock, layout, order, args.undo))??);
     }
     let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
-    let fields = json!({ "undo": args.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });
+    let fields = json!(order::Prepare {
+        dry_run: false,
+        undo: args.undo,
+        deflate_on_oom: order.deflate_on_oom,
+        only_needed: order.only_needed
+    });
     agent::send_command(layout, Method::POST, &path, fields)
 }
 

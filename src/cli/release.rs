@@ -29,8 +29,7 @@ use vm_autoscale_api::text::released;
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
 use vm_autoscale_host::khugepaged;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{GuestKind, VmId};
+use vm_autoscale_model::{GuestKind, VmId, counted, order};
 use vm_autoscale_record::logging;
 
 const AFTER_HELP: &str = "The emergency stop is `vm-autoscale release --all`: it pauses the node until all guests are released. A guest stays \
@@ -375,7 +374,7 @@ fn request_remote_release(
     let request: ReleaseRequested = if let Some(lock) = offline {
         block_on(offline::request_release(lock, layout, vm, kind, force))??
     } else {
-        let fields = json!({ "vmid": vm, "force": force });
+        let fields = json!(order::RemoteRelease { vmid: vm, force });
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
     Ok(GuestResult::Requested { kind, open: true, request })
@@ -394,7 +393,12 @@ fn release(
         Some(lock) => {
             block_on(offline::release(lock, layout, vm, kind, force))?.map_err(Failure::from)
         }
-        None => agent::send(layout, Method::POST, &path(kind, vm), json!({ "force": force })),
+        None => agent::send(
+            layout,
+            Method::POST,
+            &path(kind, vm),
+            json!(order::Release { force, undo_prepare: false }),
+        ),
     };
     let mut reply = match reply {
         Err(_) if args.undo_prepare && is_only_prepared()? => {

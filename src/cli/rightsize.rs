@@ -14,7 +14,7 @@ use crate::commands::rightsize::without_daemon;
 use vm_autoscale_api::{LeftOut, SizesSet};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::{GuestNeed, NoAdvice, ResourceNeed, SizeVerdict};
-use vm_autoscale_model::{Command, Cores, GuestKind, Mib, Resource, VmId, is_worth_a_cut};
+use vm_autoscale_model::{Command, Cores, GuestKind, Mib, Resource, VmId, is_worth_a_cut, order};
 use vm_autoscale_record::logging;
 use vm_autoscale_report::words;
 
@@ -148,12 +148,15 @@ fn set_advised(
     let cpu = cpu.map(|cores| Cores::from_f64(cores).ceil());
     let memory = need.memory.advised.or(lower_limit.clone().and_then(Result::ok));
     let memory = memory.map(Mib::from_f64);
-    let command = |dry_run| Command::Rightsize { vmid: guest.id, cpu, memory, dry_run };
+    let command = |dry_run| Command::Rightsize {
+        vmid: guest.id,
+        order: order::Rightsize { cpu, memory, dry_run },
+    };
     let mut set = match (cpu, memory) {
         (None, None) => SizesSet::unchanged(guest.id, guest.kind),
         // Only the daemon knows all memory that is committed, so it also makes the preview.
         _ if !args.offline => {
-            let fields = json!({ "cpu": cpu, "memory": memory, "dry_run": !args.yes });
+            let fields = json!(order::Rightsize { cpu, memory, dry_run: !args.yes });
             agent::send_command(layout, Method::POST, &path(guest), fields)?
         }
         _ => here(layout, guest.id, command(!args.yes))?,
@@ -217,7 +220,10 @@ fn reason_for_no_size(resource: Resource, need: &ResourceNeed) -> Option<String>
 
 /// A guest with nothing to take back gets no command, and so no event.
 fn undo(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<SizesSet, Failure> {
-    let command = |dry_run| Command::UndoRightsize { vmid: guest.id, resource: None, dry_run };
+    let command = |dry_run| Command::UndoRightsize {
+        vmid: guest.id,
+        order: order::UndoRightsize { resource: None, dry_run },
+    };
     let shown = here(layout, guest.id, command(true))?;
     if shown.changes().next().is_none() {
         return Ok(shown);

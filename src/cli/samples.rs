@@ -16,8 +16,7 @@ use vm_autoscale_history::{
 };
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Moment, Resource, VmId};
+use vm_autoscale_model::{Moment, Resource, VmId, counted};
 use vm_autoscale_record::State;
 use vm_autoscale_report::one_guest;
 

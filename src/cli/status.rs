@@ -20,9 +20,9 @@ use vm_autoscale_cluster::pause;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NodeMemory, clock};
 use vm_autoscale_model::{
-    ChangeResult, GuestKind, MemoryCapacity, Mib, Moment, Outcome, Problem, Viewer, VmId,
+    ChangeResult, GuestKind, MemoryCapacity, Mib, Moment, Outcome, Problem, Viewer, VmId, counted,
+    how_to_begin, span,
 };
-use vm_autoscale_model::{counted, how_to_begin, span};
 use vm_autoscale_present::ranges;
 use vm_autoscale_record::{State, VmState};
 

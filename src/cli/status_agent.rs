@@ -8,8 +8,7 @@ use super::{CommandResult, show};
 use crate::diagnose::inactivity_reason;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Figures, Moment};
-use vm_autoscale_model::{counted, span};
+use vm_autoscale_model::{Figures, Moment, counted, span};
 use vm_autoscale_record::State;
 
 pub(super) fn run(layout: &Layout, format: OutputFormat) -> CommandResult {

@@ -11,8 +11,7 @@ use crate::diagnose::inactivity_reason;
 use vm_autoscale_cluster::{Mounted, Overview};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::span;
-use vm_autoscale_model::{ClusterWarning, Viewer, sanitize};
+use vm_autoscale_model::{ClusterWarning, Viewer, sanitize, span};
 use vm_autoscale_pve::{Members, VmList};
 
 pub(super) fn run(viewer: Option<&Viewer>, layout: &Layout, format: OutputFormat) -> CommandResult {

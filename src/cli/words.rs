@@ -4,8 +4,7 @@ use std::borrow::Cow;
 pub(super) use vm_autoscale_present::ranges;
 
 pub(super) use vm_autoscale_model::Tone;
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Amount, GuestKind, Moment, NextShrink, Reading, Reason};
+use vm_autoscale_model::{Amount, GuestKind, Moment, NextShrink, Reading, Reason, span};
 use vm_autoscale_present::{CHANGE_IN_PROGRESS, outlook};
 use vm_autoscale_record::{ResourceState, VmState};
 

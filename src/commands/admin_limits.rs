@@ -6,7 +6,7 @@ use super::Users;
 use vm_autoscale_api::{ApiProblem, CallerRights, ProblemCode};
 use vm_autoscale_config::{CORES, MEMORY, Scalar};
 use vm_autoscale_host::{clock, pools};
-use vm_autoscale_model::{AdminLimits, Bound, Chosen, RequestedLimits, VmId};
+use vm_autoscale_model::{AdminLimits, Chosen, LimitValue, RequestedLimits, VmId};
 
 /// Checks `limits` as the configuration would. They replace it, so they need the same right.
 pub(super) fn check(limits: &AdminLimits, rights: &CallerRights) -> Result<(), ApiProblem> {
@@ -22,7 +22,7 @@ pub(super) fn check(limits: &AdminLimits, rights: &CallerRights) -> Result<(), A
 
 fn fault<T: Scalar + Copy + Ord>(
     key: &str,
-    limits: Option<RequestedLimits<Bound<T>>>,
+    limits: Option<RequestedLimits<LimitValue<T>>>,
     range: RangeInclusive<T>,
 ) -> Option<String> {
     let RequestedLimits { min, max } = limits?;

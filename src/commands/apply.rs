@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{Daemon, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
-use vm_autoscale_model::{Change, ChangeResult, Command, ExpectedChange, GuestKind, VmId};
+use vm_autoscale_model::{Change, ChangeResult, Command, ExpectedChange, GuestKind, VmId, order};
 use vm_autoscale_record::State;
 
 /// The age up to which `apply` uses the last decision: two ticks at the default interval.
@@ -77,7 +77,7 @@ fn recommended(
     kind: GuestKind,
     command: &Command,
 ) -> Result<Vec<Change>, ApiProblem> {
-    let Command::Apply { vmid, resource, expect } = command else {
+    let Command::Apply { vmid, order: order::Apply { resource, expect } } = command else {
         return Ok(Vec::new());
     };
     let Some(vm) = state.vm(*vmid) else {

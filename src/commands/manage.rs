@@ -10,28 +10,14 @@ use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    AdminLimits, Candidate, Chosen, Exclusion, OutcomeCause, Selection, Settings, VmId,
+    Actor, Candidate, Chosen, Exclusion, GuestKind, OutcomeCause, Selection, Settings,
+    VmId, order,
 };
 use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::Datacenter;
 
-/// The work of one `manage`.
-#[derive(Debug, Clone)]
-pub(super) struct ManageOrder {
-    pub(super) vm: VmId,
-    pub(super) profile: Option<String>,
-    pub(super) limits: AdminLimits,
-    /// See [`Chosen::InGroup`].
-    pub(super) in_group: bool,
-    /// Whether to set the options that the VM needs to reach its maximums.
-    pub(super) prepare: bool,
-    pub(super) dry_run: bool,
-    /// See [`PrepareOrder::is_root`].
-    pub(super) is_root: bool,
-}
-
-pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrder) {
-    let vm = order.vm;
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, order: order::Manage) {
+    let is_root = request.by == Actor::Root;
     let dry_run = order.dry_run;
     if let Err(problem) = admin_limits::check(&order.limits, &request.rights) {
         return queue::finish(daemon, request, Err(problem));
@@ -43,7 +29,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
         && daemon.state().is_some_and(|state| state.leaves_vcpus_offline(vm));
     let is_windows = daemon.guests().config(vm).is_some_and(|config| config.is_windows());
     let work = async move {
-        let mut managed = manage(&context, &rights, &users, &order).await?;
+        let mut managed = manage(&context, &rights, &users, vm, &order).await?;
         if !dry_run {
             // A user who may not cancel a release must not do it by repeating an opt-in.
             if managed.command.is_some() || rights == CallerRights::Admin {
@@ -51,7 +37,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
             }
             managed.earlier_limits = admin_limits::store(users, vm, order.limits).await?;
         }
-        Ok(add_reach(&context, &order, managed).await)
+        Ok(add_reach(&context, &order, is_root, managed).await)
     };
     let answer = move |mut managed: Managed| {
         if leaves_vcpus_offline {
@@ -82,14 +68,12 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
 /// Adds how far the guest can grow, and prepares it if the `order` asks for that.
 async fn add_reach(
     context: &Context,
-    order: &ManageOrder,
+    order: &order::Manage,
+    is_root: bool,
     mut managed: Managed,
 ) -> Result<Managed, ApiProblem> {
-    let needed = PrepareOrder {
-        limits: order.limits,
-        is_root: order.is_root,
-        ..PrepareOrder::for_limits(order.vm)
-    };
+    let needed =
+        PrepareOrder { limits: order.limits, is_root, ..PrepareOrder::for_limits(managed.vmid) };
     match prepare::prepare(context, needed, !order.prepare || order.dry_run).await {
         Ok(prepared) => {
             managed.reach = prepared.reach.clone();
@@ -131,9 +115,9 @@ async fn manage(
     context: &Context,
     rights: &CallerRights,
     users: &Users,
-    order: &ManageOrder,
+    vm: VmId,
+    order: &order::Manage,
 ) -> Result<Managed, ApiProblem> {
-    let vm = order.vm;
     let profile = order.profile.as_deref();
     let Context { executor, layout, settings, .. } = context;
     let refused = |why: String| ApiProblem::new(ProblemCode::Conflict, why);
@@ -206,37 +190,36 @@ async fn manage(
     tags.push(&tag);
     tag_rights::check_change(layout, datacenter, rights, &config, &tags).await?;
 
-    // Before writing the new tags, check that they would select the VM with the requested profile.
     let lower: Vec<String> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
-    let before = now.clone();
-    let mut then = Candidate { tags: &lower, ..now };
-    if datacenter.is_registered(&tag) {
-        then.member.registered_tags.push(tag.clone());
-    }
-    let profile = profile_with(settings, datacenter, &then, &tag, profile);
-    let profile = profile.map_err(|why| match rights {
-        CallerRights::Admin => refused(why),
-        // The reason quotes the configuration and the registered tags.
-        CallerRights::User { .. } => refused(format!(
-            "the agent's configuration does not let the tag {tag} opt {} {vm} in; ask an administrator", config.kind()
-        )),
-    })?;
-
+    let then = Candidate { tags: &lower, ..now.clone() };
+    let profile = profile_with(settings, datacenter, then, &tag, profile)
+        .map_err(|why| refusal(why, rights, &tag, config.kind(), vm))?;
     let step = SetCommand::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
     if order.dry_run {
         return Ok(managed(profile, Some(command)));
     }
     // A guest that has opted in already only gets another profile.
-    let has_own_tag = settings.tagged_profile(&before).is_some();
+    let has_own_tag = settings.tagged_profile(&now).is_some();
     store_choice(Chosen::ByTag, !has_own_tag).await?;
     let set = executor.set_configured_options(vm, &config, &step.qm_options()).await;
     set.map_err(failed)?;
-    if *rights == CallerRights::Admin && then.member.is_released {
+    if *rights == CallerRights::Admin && now.member.is_released {
         let removed = executor.mark_released(vm, false).await;
         removed.map_err(failed)?;
     }
     Ok(managed(profile, Some(command)))
+}
+
+/// The answer if `tag` would not opt the guest in. The reason `why` quotes the configuration and the registered tags.
+fn refusal(why: String, rights: &CallerRights, tag: &str, kind: GuestKind, vm: VmId) -> ApiProblem {
+    let why = match rights {
+        CallerRights::Admin => why,
+        CallerRights::User { .. } => format!(
+            "the agent's configuration does not let the tag {tag} opt {kind} {vm} in; ask an administrator"
+        ),
+    };
+    ApiProblem::new(ProblemCode::Conflict, why)
 }
 
 /// The tag that selects `profile`.
@@ -263,12 +246,15 @@ fn tag(settings: &Settings, profile: Option<&str>) -> Result<String, ApiProblem>
 fn profile_with(
     settings: &Settings,
     datacenter: &Datacenter,
-    then: &Candidate<'_>,
+    mut then: Candidate<'_>,
     tag: &str,
     profile: Option<&str>,
 ) -> Result<String, String> {
     let vm = then.id;
-    match settings.selection(then) {
+    if datacenter.is_registered(tag) {
+        then.member.registered_tags.push(tag.to_owned());
+    }
+    match settings.selection(&then) {
         Selection::Managed(own) if profile.is_none_or(|profile| profile == own.profile) => {
             Ok(own.profile.clone())
         }
@@ -277,7 +263,7 @@ fn profile_with(
             own.profile
         )),
         Selection::Unusable(why) => Err(why),
-        Selection::No => Err(match settings.exclusion(then) {
+        Selection::No => Err(match settings.exclusion(&then) {
             Some(why) => format!("{why}: {vm} is never managed"),
             None => format!(
                 "select.trust_tags is registered, and the tag {tag} is not: {}",
@@ -299,7 +285,7 @@ mod tests {
         let config = VmConfig::parse(&format!("tags: {tag}\n"));
         let datacenter = Datacenter::default();
         let then = datacenter.candidate(VmId::try_from(101).unwrap(), &config);
-        profile_with(settings, &datacenter, &then, &tag, profile)
+        profile_with(settings, &datacenter, then, &tag, profile)
     }
 
     #[test]

@@ -34,7 +34,7 @@ use vm_autoscale_api::Request;
 use vm_autoscale_cluster::Mounted;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Actor, Change, Command, EventKind, GuestKind, MemoryAccount, NodeName, Pause, Problem, Reading,
+    Change, Command, EventKind, GuestKind, MemoryAccount, NodeName, Pause, Problem, Reading,
     Reason, Settings, VmId,
 };
 use vm_autoscale_observe::Observer;
@@ -63,36 +63,16 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
         Command::Reload => reload(daemon, Some(request)),
         Command::Configure { text, digest } => configure::start(daemon, request, text, digest),
         Command::Apply { vmid, .. } => apply::start(daemon, request, vmid),
-        Command::Manage { vmid, profile, limits, in_group, prepare, dry_run } => {
-            let order = manage::ManageOrder {
-                vm: vmid,
-                profile,
-                limits,
-                in_group,
-                prepare,
-                dry_run,
-                is_root: request.by == Actor::Root,
-            };
-            manage::start(daemon, request, order)
-        }
+        Command::Manage { vmid, order } => manage::start(daemon, request, vmid, order),
         Command::Rightsize { vmid, .. } | Command::UndoRightsize { vmid, .. } => {
             rightsize::start(daemon, request, vmid)
         }
-        Command::Prepare { vmid: vm, undo, deflate_on_oom, only_needed, .. } => {
-            let order = PrepareOrder {
-                vm,
-                deflate_on_oom,
-                only_needed,
-                limits: Default::default(),
-                is_root: request.by == Actor::Root,
-            };
-            prepare::start(daemon, request, order, undo)
-        }
+        Command::Prepare { vmid, order } => prepare::start(daemon, request, vmid, order),
         Command::Release { vmid, .. } | Command::CancelRelease { vmid } => {
             release::start(daemon, request, vmid)
         }
-        Command::MakeRoom { vmid, memory } => make_room::start(daemon, request, vmid, memory),
-        Command::OrderRelease { vmid, force } => release::order(daemon, request, vmid, force),
+        Command::MakeRoom(order) => make_room::start(daemon, request, order.vmid, order.memory),
+        Command::OrderRelease(order) => release::order(daemon, request, order.vmid, order.force),
         Command::Hint { vmid, .. }
         | Command::Withdraw { vmid, .. }
         | Command::Limit { vmid, .. }

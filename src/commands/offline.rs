@@ -22,7 +22,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
 use vm_autoscale_model::{
     Actor, Command, Event, EventKind, GuestKind, Mib, NodeName, PauseScope, ReleaseWarning,
-    Selection, Settings, VmId, VmName, VmRef,
+    Selection, Settings, VmId, VmName, VmRef, order,
 };
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::reduced_balloon;
@@ -123,7 +123,7 @@ pub(crate) async fn release(
         Ok(Reply::Waiting(waiting)) => Ok(CommandResult::Waiting(waiting.clone())),
         Err(problem) => Err(problem.clone()),
     };
-    let order = Command::Release { vmid: vm, force, undo_prepare: false };
+    let order = Command::Release { vmid: vm, order: order::Release { force, undo_prepare: false } };
     record(layout, &context.node, Some(about), order, &answer);
     let mut released = released.map_err(|problem| OfflineError::Failed(problem.message))?;
     if let Reply::Done(released) = &mut released {
@@ -193,7 +193,7 @@ pub(crate) async fn request_release(
     let node = node(layout)?;
     let ordered = requests::send_to_owner(layout.clone(), vm, Actor::Root, force).await;
     let about = VmRef { id: vm, name: VmName::default(), tags: Vec::new(), kind };
-    let order = Command::OrderRelease { vmid: vm, force };
+    let order = Command::OrderRelease(order::RemoteRelease { vmid: vm, force });
     let answer = ordered.clone().map(CommandResult::ReleaseRequested);
     record(layout, &node, Some(about), order, &answer);
     ordered.map_err(|problem| OfflineError::Failed(problem.message))
@@ -316,10 +316,12 @@ pub(crate) async fn prepare(
     let answer = prepared.clone().map(|prepared| CommandResult::Prepared(prepared.into()));
     let order = Command::Prepare {
         vmid: order.vm,
-        dry_run: false,
-        undo: is_undo,
-        deflate_on_oom: order.deflate_on_oom,
-        only_needed: order.only_needed,
+        order: order::Prepare {
+            dry_run: false,
+            undo: is_undo,
+            deflate_on_oom: order.deflate_on_oom,
+            only_needed: order.only_needed,
+        },
     };
     record(layout, &context.node, Some(about), order, &answer);
     prepared.map_err(|problem| OfflineError::Failed(problem.message))

@@ -3,14 +3,15 @@
 use super::run::{problem, run_after_tick, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
-use vm_autoscale_model::{Actor, Command, DeflateOnOom, Mib, VirtioMemChange, VmId};
+use vm_autoscale_model::{Actor, Command, DeflateOnOom, Mib, VirtioMemChange, VmId, order};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 use vm_autoscale_present::detail::NOTHING_TO_SET;
 
-pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
-    let vm = order.vm;
-    let is_root = order.is_root;
-    let dry_run = request.command.is_dry_run();
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId, order: order::Prepare) {
+    let order::Prepare { dry_run, undo: is_undo, deflate_on_oom, only_needed } = order;
+    let is_root = request.by == Actor::Root;
+    let order =
+        PrepareOrder { vm, deflate_on_oom, only_needed, limits: Default::default(), is_root };
     if is_undo && (dry_run || order.deflate_on_oom) {
         let why = "undo cannot be combined with dry_run or deflate_on_oom";
         return queue::finish(daemon, request, Err(ApiProblem::new(ProblemCode::BadRequest, why)));
@@ -131,10 +132,7 @@ pub(crate) async fn prepare_automatically(
 pub(crate) fn record_automatic(daemon: &mut dyn Daemon, vm: VmId, prepared: &Prepared) {
     let order = Command::Prepare {
         vmid: vm,
-        dry_run: false,
-        undo: false,
-        deflate_on_oom: false,
-        only_needed: true,
+        order: order::Prepare { only_needed: true, ..Default::default() },
     };
     let answer = Ok(CommandResult::Prepared(prepared.clone().into()));
     let record = records::command_record(offline::command_id(), Actor::Agent, order, &answer);

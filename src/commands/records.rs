@@ -67,13 +67,13 @@ pub(super) fn command_event(mut record: CommandRecord) -> EventKind {
     let texts: Vec<&mut String> = match &mut record.order {
         Command::Pause { reason, .. } => vec![reason],
         Command::Hint { reason, name, .. } => vec![reason, name],
-        Command::Manage { profile, .. } => profile.iter_mut().collect(),
+        Command::Manage { order, .. } => order.profile.iter_mut().collect(),
         Command::Withdraw { name, by, .. } => {
             *by = by.take().map(|by| sanitize(&by.to_string(), REASON_MAX).into());
             name.iter_mut().collect()
         }
-        Command::Apply { expect, .. } => {
-            expect.truncate(Resource::ALL.len());
+        Command::Apply { order, .. } => {
+            order.expect.truncate(Resource::ALL.len());
             Vec::new()
         }
         _ => Vec::new(),

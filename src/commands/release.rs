@@ -30,7 +30,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     if request.rights == CallerRights::Admin {
         return accept(daemon, request, vm);
     }
-    if matches!(request.command, Command::Release { force: true, .. }) {
+    if matches!(request.command, Command::Release { order, .. } if order.force) {
         let why = "force needs Sys.Modify on /, because a node without enough memory kills VMs of other users";
         let problem = ApiProblem::new(ProblemCode::Forbidden, why);
         return queue::finish(daemon, request, Err(problem));
@@ -52,7 +52,9 @@ fn accept(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     }
     let sender = Sender { id: request.id, by: request.by, caller: Some(request.reply) };
     match request.command {
-        Command::Release { force, .. } => step(daemon, vm, Input::Request { sender, force }),
+        Command::Release { order, .. } => {
+            step(daemon, vm, Input::Request { sender, force: order.force })
+        }
         _ => step(daemon, vm, Input::Cancel(sender)),
     }
 }

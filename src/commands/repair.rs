@@ -35,7 +35,7 @@ pub(crate) fn repair(daemon: &mut dyn Daemon, vm: VmId) {
     // The executor reads the values again, because the finding can be some seconds old.
     let work = async move { executor.revert_interrupted(vm).await };
     queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
-        let (Ok(result) | Err(result)) = result;
+        let result = result.unwrap_or_else(String::from);
         let results = &mut daemon.queue().repairs.results;
         if !result.is_empty() && results.is_new(&format!("{vm} {}", without_numbers(&result))) {
             let kind = daemon.kind_of(vm);

@@ -69,17 +69,19 @@ fn orders(command: &Command) -> Result<Vec<Resize>, ApiProblem> {
         ApiProblem::field(name, format!("expected {least} to {most}"))
     };
     match *command {
-        Command::Rightsize { cpu: Some(cpu), .. } if cpu == 0 || cpu > CORES.end().floor() => {
-            Err(outside("cpu", Amount::vcpus(1), (*CORES.end()).into()))
-        }
-        Command::Rightsize { memory: Some(memory), .. } if !MEMORY.contains(&memory) => {
-            Err(outside("memory", (*MEMORY.start()).into(), (*MEMORY.end()).into()))
-        }
-        Command::Rightsize { cpu, memory, .. } => {
-            let sizes = [cpu.map(Amount::vcpus), memory.map(Amount::Memory)];
+        Command::Rightsize { order, .. } => {
+            if order.cpu.is_some_and(|cpu| cpu == 0 || cpu > CORES.end().floor()) {
+                return Err(outside("cpu", Amount::vcpus(1), (*CORES.end()).into()));
+            }
+            if order.memory.is_some_and(|memory| !MEMORY.contains(&memory)) {
+                return Err(outside("memory", (*MEMORY.start()).into(), (*MEMORY.end()).into()));
+            }
+            let sizes = [order.cpu.map(Amount::vcpus), order.memory.map(Amount::Memory)];
             Ok(sizes.into_iter().flatten().map(Resize::To).collect())
         }
-        Command::UndoRightsize { resource: Some(resource), .. } => Ok(vec![Resize::Undo(resource)]),
+        Command::UndoRightsize { order, .. } if let Some(resource) = order.resource => {
+            Ok(vec![Resize::Undo(resource)])
+        }
         _ => Ok(Resource::ALL.map(Resize::Undo).to_vec()),
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
         let guest = Arc::new(guest);
         for step in &plan.steps {
             let result = context.executor.run_step(&guest, step);
-            let result = Box::pin(result).await?;
+            let result = Box::pin(result).await.map_err(|why| Refusal::Failed(why.into()))?;
             for line in result.repairs.iter().filter_map(|repair| repair.report(vm)) {
                 tracing::info!(VMID = vm.get(), "VM {vm}: {line}");
             }

@@ -33,8 +33,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_options::virtio_mem::USUAL_ADDRESS_BITS;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{CommandLimits, Qm};
+use vm_autoscale_pve::{CommandLimits, Qm, hardware};
 use vm_autoscale_record::State;
 
 /// The number of seconds for which a single decision waits for the policy programs: longer than a program may take to

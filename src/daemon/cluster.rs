@@ -11,9 +11,8 @@ use vm_autoscale_cluster::{
     ReadOnly, Round, View, migrate_guests, pause,
 };
 use vm_autoscale_decide::Learned;
-use vm_autoscale_host::Job;
-use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Job, clock};
 use vm_autoscale_model::{
     ClusterFindings, HandOverObstacle, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
     VmPresence, lock,

@@ -14,8 +14,7 @@ use crate::commands::Reread;
 use vm_autoscale_cluster::{self as cluster, FilesError, Mounted, SharedSettings};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::CONFIG_FILE;
-use vm_autoscale_model::{Hook, Pause, Settings};
+use vm_autoscale_model::{CONFIG_FILE, Hook, Pause, Settings};
 use vm_autoscale_notify as notify;
 use vm_autoscale_present::detail;
 

@@ -12,8 +12,7 @@ use super::interrupted::RunningCommands;
 use super::startup::from_disk;
 use vm_autoscale_host::Writer;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Boundary, Event, EventKind, NodeName};
+use vm_autoscale_model::{Boundary, Event, EventKind, NodeName, counted};
 use vm_autoscale_notify::{self as notify, NodeContext, Notifier};
 use vm_autoscale_record::{EventLog, HourlyWarnings, journal};
 

@@ -7,11 +7,9 @@ use std::time::{Duration, Instant};
 
 use vm_autoscale_cluster::{AgentReport, Mounted, SharedFiles, report_path};
 use vm_autoscale_decide::{self as decide, Learned};
-use vm_autoscale_failover::Cluster;
-use vm_autoscale_failover::counted_by_manager;
-use vm_autoscale_failover::local;
 use vm_autoscale_failover::local::{Peak, WEEK};
 use vm_autoscale_failover::warnings::Warnings;
+use vm_autoscale_failover::{Cluster, counted_by_manager, local};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{Job, clock, pools};
 use vm_autoscale_model::failover::{

@@ -17,12 +17,10 @@ use vm_autoscale_history::{self as history, Recorder};
 use vm_autoscale_host::file::unless_missing;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, notify_systemd};
-use vm_autoscale_model::counted;
-use vm_autoscale_model::how_to_begin;
 use vm_autoscale_model::{
     Boundary, ChangeResult, Event, EventKind, Figures, GuestKind, HeldByHand, Moment, NodeName,
     Outcome, Plan, Power, Problem, Reading, Resource, Settings, Slots, Snapshot, UnresponsiveParts,
-    VmId, VmRef,
+    VmId, VmRef, counted, how_to_begin,
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_present::{detail, outdated_shared_files};

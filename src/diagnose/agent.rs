@@ -2,8 +2,7 @@
 
 use super::failed;
 use vm_autoscale_host::clock;
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Resource, Subject, VmId};
+use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Resource, Subject, VmId, span};
 use vm_autoscale_present::ranges;
 use vm_autoscale_pve::health::Check;
 use vm_autoscale_record::{State, VmState};

@@ -7,8 +7,7 @@ use serde::Serialize;
 
 use super::inspect::inspect;
 use super::{Gain, Scaling, saved_state};
-use crate::commands::account_without_daemon;
-use crate::commands::assess;
+use crate::commands::{account_without_daemon, assess};
 use std::sync::OnceLock;
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted, OwnedConfig};
 use vm_autoscale_host::NodeMemory;
@@ -20,8 +19,7 @@ use vm_autoscale_model::{
 use vm_autoscale_options::{StartNode, VmConfig};
 use vm_autoscale_plans::Inspection;
 use vm_autoscale_preparation::Conflict;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{Datacenter, VmList, pmxcfs};
+use vm_autoscale_pve::{Datacenter, VmList, hardware, pmxcfs};
 use vm_autoscale_record::{State, VmState};
 
 #[derive(Serialize, schemars::JsonSchema)]

@@ -16,8 +16,7 @@ use vm_autoscale_model::{
 use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::container::ContainerRunState;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmList, pmxcfs};
+use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmList, hardware, pmxcfs};
 use vm_autoscale_record::State;
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or

@@ -19,8 +19,7 @@ use vm_autoscale_model::{
     AmbiguousLimit, Amount, Cores, Moment, NodeName, Resource, Selection, VmId, VmName, VmSettings,
 };
 use vm_autoscale_options::VmConfig;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, pmxcfs};
+use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, hardware, pmxcfs};
 use vm_autoscale_record::State;
 
 /// The known needs of VMs.

@@ -7,8 +7,7 @@ use vm_autoscale_host::ReadError;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Mib, NodeName};
 
-use vm_autoscale_pve::sections::LOCAL;
-use vm_autoscale_pve::sections::{Section, is_true, property, sections};
+use vm_autoscale_pve::sections::{LOCAL, Section, is_true, property, sections};
 
 /// The storage for VM disks on `node` that has the most free space, with that space. `None` if none is active. Blocks while /etc/pve blocks.
 pub(super) fn storage_for_disks(

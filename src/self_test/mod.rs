@@ -30,8 +30,9 @@ use vm_autoscale_act::{Executor, SaveGuard};
 use vm_autoscale_decide::BALLOON_FREES;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Amount, Change, Method, Mib, NodeName, Reason, Settings, VmId, sanitize};
+use vm_autoscale_model::{
+    Amount, Change, Method, Mib, NodeName, Reason, Settings, VmId, counted, sanitize,
+};
 use vm_autoscale_pve::{Cgroup, CommandLimits, Pvesh, Qm, pmxcfs, qmp};
 
 /// The memory of the VM, its QEMU process and its initramfs.

@@ -16,30 +16,30 @@ use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents, Plugged};
 
 use crate::guest::ONLINE_TIMEOUT_AT_BOOT;
 
-/// The pauses before the visits after a plug. The guest lists a new device only when it has handled the ACPI event.
+/// The pauses before the calls after a plug. The guest lists a new device only when it has handled the ACPI event.
 pub(super) const AFTER_PLUG: [Duration; 3] =
     [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 /// The time between two attempts to reach the guest agent of a booting guest.
 const WHILE_BOOTING: Duration = Duration::from_secs(2);
 /// The same for memory, which the services of the guest can need at once.
 const FOR_MEMORY: Duration = Duration::from_millis(500);
-/// The time between two visits to a guest that leaves something offline.
+/// The time between two calls to a guest that leaves something offline.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
-/// Visits guest agents in tasks of their own. Clones share their state.
+/// Calls guest agents in tasks of their own. Clones share their state.
 #[derive(Debug, Clone)]
 pub(super) struct Onliner {
     agents: GuestAgents,
     /// The VMs whose guest agent may be used now.
-    allowed: Arc<Mutex<BTreeMap<VmId, Visits>>>,
+    allowed: Arc<Mutex<BTreeMap<VmId, Calls>>>,
 }
 
 #[derive(Debug, Default)]
-struct Visits {
+struct Calls {
     last: Option<Instant>,
     /// Whether the VM has `guest_agent: online`.
     is_explicit: bool,
-    /// The plugged vCPUs at the last tick at which the guest could be visited.
+    /// The plugged vCPUs at the last tick at which the guest could be called.
     vcpus: Option<u32>,
     /// Whether a failure is in the journal.
     has_failed: bool,
@@ -52,12 +52,12 @@ impl Onliner {
         Self { agents: GuestAgents::new(layout.clone(), node.clone()), allowed: Arc::default() }
     }
 
-    /// Notes which VMs have the setting, and visits those in the mode `auto` that leave something offline, as after
+    /// Notes which VMs have the setting, and calls those in the mode `auto` that leave something offline, as after
     /// each of their boots.
     pub(super) fn follow(&self, snapshot: &Snapshot, settings: &Settings) {
         let mut allowed = lock(&self.allowed);
         let mut before = std::mem::take(&mut *allowed);
-        // A visit changes no file, so it needs no quorum. But a pause must be known.
+        // A call changes no file, so it needs no quorum. But a pause must be known.
         if snapshot.cluster.pause.is_some() || snapshot.cluster.quorate.get().is_none() {
             return;
         }
@@ -68,35 +68,35 @@ impl Onliner {
                 Ok(own) if own.guest_agent.onlines_vcpus() => own,
                 _ => continue,
             };
-            let visits = allowed.entry(vm.id).or_insert(before.remove(&vm.id).unwrap_or_default());
-            visits.is_explicit = own.guest_agent == GuestAgentUse::Online;
+            let calls = allowed.entry(vm.id).or_insert(before.remove(&vm.id).unwrap_or_default());
+            calls.is_explicit = own.guest_agent == GuestAgentUse::Online;
             let is_auto = || {
                 own.scheduled_at(snapshot.at, &settings.zone).settings.mode == Mode::Auto
                     && settings.selection(&vm.candidate()) != Selection::No
             };
             let is_free = vm.lock.is_none() && vm.hold.is_none() && vm.running_changes.is_empty();
-            let is_due = visits.last.is_none_or(|last| last.elapsed() >= AGAIN_AFTER);
+            let is_due = calls.last.is_none_or(|last| last.elapsed() >= AGAIN_AFTER);
             let offline = [
-                (visits.is_explicit && vm.memory.offline > Some(Mib::ZERO))
+                (calls.is_explicit && vm.memory.offline > Some(Mib::ZERO))
                     .then_some(Plugged::Memory),
-                unused_vcpus(vm, visits.is_explicit),
+                unused_vcpus(vm, calls.is_explicit),
             ];
             // It takes a while until a vCPU that an admin has plugged counts as offline.
-            // A reading counts only when a visit can follow it, so that no plug is missed.
+            // A reading counts only when a call can follow it, so that no plug is missed.
             let vcpus = if is_free && !vm.cpu.is_booting { vm.cpu.vcpus.get() } else { None };
-            let earlier = vcpus.and_then(|vcpus| visits.vcpus.replace(vcpus));
+            let earlier = vcpus.and_then(|vcpus| calls.vcpus.replace(vcpus));
             if let Some(earlier) = earlier
                 && vcpus > Some(earlier)
                 && !vm.set_by_agent.contains(&Method::Vcpus)
                 && is_auto()
             {
                 let steps = AFTER_PLUG.map(|pause| (pause, Plugged::VcpusFrom(earlier)));
-                tokio::spawn(self.clone().visit(vm.id, steps.into()));
+                tokio::spawn(self.clone().call(vm.id, steps.into()));
             }
             if is_free && is_due && offline != [None, None] && is_auto() {
-                visits.last = Some(Instant::now());
+                calls.last = Some(Instant::now());
                 let now = offline.into_iter().flatten().map(|plugged| (Duration::ZERO, plugged));
-                tokio::spawn(self.clone().visit(vm.id, now.collect()));
+                tokio::spawn(self.clone().call(vm.id, now.collect()));
             }
         }
     }
@@ -109,9 +109,9 @@ impl Onliner {
             _ => return,
         };
         if change.grows()
-            && let Some(visits) = lock(&self.allowed).get_mut(&change.vm)
+            && let Some(calls) = lock(&self.allowed).get_mut(&change.vm)
         {
-            visits.vcpus = None;
+            calls.vcpus = None;
             let steps = AFTER_PLUG.map(|pause| (pause, plugged));
             let onliner = self.clone();
             let vm = change.vm;
@@ -120,7 +120,7 @@ impl Onliner {
                 if boots {
                     onliner.await_guest_agent(vm, plugged).await;
                 }
-                onliner.visit(vm, steps.into()).await;
+                onliner.call(vm, steps.into()).await;
             });
         }
     }
@@ -129,9 +129,9 @@ impl Onliner {
     /// than the driver.
     pub(super) async fn keep_memory_online(&self, vm: VmId) {
         let end = Instant::now() + ONLINE_TIMEOUT_AT_BOOT;
-        let is_free = |visits: &&mut Visits| visits.tries_memory_until < Some(Instant::now());
+        let is_free = |calls: &&mut Calls| calls.tries_memory_until < Some(Instant::now());
         match lock(&self.allowed).get_mut(&vm).filter(is_free) {
-            Some(visits) => visits.tries_memory_until = Some(end),
+            Some(calls) => calls.tries_memory_until = Some(end),
             None => return,
         }
         while Instant::now() < end && lock(&self.allowed).contains_key(&vm) {
@@ -145,15 +145,15 @@ impl Onliner {
                 }
             }
         }
-        if let Some(visits) = lock(&self.allowed).get_mut(&vm) {
-            visits.tries_memory_until = None;
+        if let Some(calls) = lock(&self.allowed).get_mut(&vm) {
+            calls.tries_memory_until = None;
         }
     }
 
     fn is_allowed(&self, vm: VmId, resource: Resource) -> bool {
         lock(&self.allowed)
             .get(&vm)
-            .is_some_and(|visits| visits.is_explicit || resource == Resource::Cpu)
+            .is_some_and(|calls| calls.is_explicit || resource == Resource::Cpu)
     }
 
     /// Waits until the guest agent of a booting guest has answered a request to bring the `plugged` devices online.
@@ -168,7 +168,7 @@ impl Onliner {
     }
 
     /// Brings each resource online after its pause.
-    async fn visit(self, vm: VmId, steps: Vec<(Duration, Plugged)>) {
+    async fn call(self, vm: VmId, steps: Vec<(Duration, Plugged)>) {
         for (pause, plugged) in steps {
             let resource = plugged.resource();
             sleep(pause).await;
@@ -181,8 +181,8 @@ impl Onliner {
                     tracing::debug!("VM {vm}: asked the guest agent to bring {resource} online")
                 }
                 Err(why) => {
-                    if let Some(visits) = lock(&self.allowed).get_mut(&vm)
-                        && !std::mem::replace(&mut visits.has_failed, true)
+                    if let Some(calls) = lock(&self.allowed).get_mut(&vm)
+                        && !std::mem::replace(&mut calls.has_failed, true)
                     {
                         // A busy guest can carry the request out, and answer too late.
                         tracing::info!("VM {vm}: new {resource} may still be offline: {why}");

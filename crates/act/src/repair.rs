@@ -16,6 +16,7 @@ use crate::guest::{POLL_INTERVAL, read_process};
 use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::CPU_LIMIT_TOLERANCE;
 use crate::methods;
+use crate::restore::RestoreError;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{self as cluster, VmFacts, read_config_text};
 use vm_autoscale_host::file::unless_missing;
@@ -63,7 +64,7 @@ impl Executor {
 
     /// Reverts the values of interrupted changes of `vm` that wait for a power cycle. Returns a sentence about each
     /// result; an empty text if there is no such value.
-    pub async fn revert_interrupted(&self, vm: VmId) -> Result<String, String> {
+    pub async fn revert_interrupted(&self, vm: VmId) -> Result<String, OutcomeCause> {
         let (_, left) = self.left_pending(vm).await?;
         let mut results = Vec::new();
         for option in &left {
@@ -81,7 +82,7 @@ impl Executor {
         }
         let config = self.config(vm).await?;
         if left.iter().any(|option| config.is_pending(option.name())) {
-            Err(results.join("; "))
+            Err(results.join("; ").into())
         } else {
             Ok(results.join("; "))
         }
@@ -102,7 +103,7 @@ impl Executor {
 
     /// Writes the real CPU sizes of a running guest into its configuration, where changes of the agent left a difference.
     /// Proxmox VE applies only values that differ from the configuration, so a release could not restore these sizes.
-    pub(super) async fn record_real_cpu(&self, vm: VmId) -> Result<(), String> {
+    pub(super) async fn record_real_cpu(&self, vm: VmId) -> Result<(), OutcomeCause> {
         let Some(VmFacts { baseline, .. }) = self.facts(vm).await? else {
             return Ok(());
         };
@@ -128,7 +129,9 @@ impl Executor {
         {
             steps.push(SetCommand::for_option(SizeOption::Cpulimit, has));
         }
-        for refused in self.run_restore_steps(config.kind(), vm, &steps).await? {
+        for refused in
+            self.run_restore_steps(config.kind(), vm, &steps).await.map_err(RestoreError::cause)?
+        {
             tracing::warn!(VMID = vm.get(), "{refused}");
         }
         // A step that failed must not take effect at the next start.

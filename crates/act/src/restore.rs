@@ -32,18 +32,18 @@ pub(super) enum RestoreError {
     Failed(String),
 }
 
-impl<T: Into<OutcomeCause>> From<T> for RestoreError {
-    fn from(why: T) -> Self {
-        Self::Blocked(why.into())
+impl RestoreError {
+    pub(super) fn cause(self) -> OutcomeCause {
+        match self {
+            Self::Blocked(why) => why,
+            Self::Failed(errors) => errors.into(),
+        }
     }
 }
 
-impl From<RestoreError> for String {
-    fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::Blocked(why) => why.into(),
-            RestoreError::Failed(errors) => errors,
-        }
+impl<T: Into<OutcomeCause>> From<T> for RestoreError {
+    fn from(why: T) -> Self {
+        Self::Blocked(why.into())
     }
 }
 

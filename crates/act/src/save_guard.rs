@@ -105,7 +105,7 @@ async fn dispatch(locks: LockWatch, missed: BTreeSet<VmId>, node: Arc<Node>) {
 }
 
 /// What the guard has done about a save.
-enum Verdict {
+enum SaveOutcome {
     /// The VM is not grown, or the save has ended.
     Untouched,
     Enlarged(Mib),
@@ -186,7 +186,7 @@ impl VmGuard {
         match monitor.save_status().await {
             Ok(SaveStatus::Active(written)) if written >= most => {
                 let cancelled = monitor.cancel_save().await;
-                self.report(volume, cancelled.map(|()| Verdict::Endless));
+                self.report(volume, cancelled.map(|()| SaveOutcome::Endless));
                 self.most_written = None;
             }
             Ok(SaveStatus::Active(_)) | Err(_) => {}
@@ -231,13 +231,13 @@ impl VmGuard {
         let ended = std::mem::replace(&mut self.save, save.clone());
         if let Some(volume) = save {
             let _hold = node.holds.read().await;
-            let verdict = match HeldMonitor::open(&socket, place).await {
+            let outcome = match HeldMonitor::open(&socket, place).await {
                 Ok(monitor) => self.protect(monitor, &volume).await,
                 // A VM that was stopped during a save keeps its lock.
-                Err(qmp::QmpError::Unreachable { .. }) => Ok(Verdict::Untouched),
+                Err(qmp::QmpError::Unreachable { .. }) => Ok(SaveOutcome::Untouched),
                 Err(why) => Err(why.to_string()),
             };
-            self.report(&volume, verdict);
+            self.report(&volume, outcome);
         } else if let Some(StateVolume { kind, .. }) = ended {
             if std::mem::take(&mut self.is_throttled)
                 && let Ok(mut monitor) = HeldMonitor::open(&socket, place.take()).await
@@ -260,14 +260,14 @@ impl VmGuard {
         &mut self,
         mut monitor: HeldMonitor<'_>,
         volume: &StateVolume,
-    ) -> Result<Verdict, String> {
+    ) -> Result<SaveOutcome, String> {
         let deadline = Instant::now() + ENLARGED_WITHIN;
         let Some((growth, limit)) = monitor.stop_growth().await? else {
-            return Ok(Verdict::Untouched);
+            return Ok(SaveOutcome::Untouched);
         };
         self.limit = Some((limit, Instant::now() + LIMITED_AT_MOST));
         if growth <= StateVolume::HOLDS_GROWTH {
-            return Ok(Verdict::Untouched);
+            return Ok(SaveOutcome::Untouched);
         }
         match monitor.save_status().await? {
             SaveStatus::Idle => {
@@ -277,14 +277,14 @@ impl VmGuard {
                         self.most_written = Some(live);
                         // Without the throttle, the save is only more likely to be cancelled.
                         self.is_throttled = monitor.set_throttle(Throttle::AtOnce).await.is_ok();
-                        Ok(Verdict::Enlarged(size))
+                        Ok(SaveOutcome::Enlarged(size))
                     }
-                    Err(why) => monitor.refuse_save().await.map(|()| Verdict::Refused(why)),
+                    Err(why) => monitor.refuse_save().await.map(|()| SaveOutcome::Refused(why)),
                 }
             }
             // QEMU has already read the size of the volume.
-            SaveStatus::Active(_) => monitor.cancel_save().await.map(|()| Verdict::TooLate),
-            SaveStatus::Ending | SaveStatus::Failed => Ok(Verdict::Untouched),
+            SaveStatus::Active(_) => monitor.cancel_save().await.map(|()| SaveOutcome::TooLate),
+            SaveStatus::Ending | SaveStatus::Failed => Ok(SaveOutcome::Untouched),
         }
     }
 
@@ -311,7 +311,7 @@ impl VmGuard {
         }
     }
 
-    fn report(&self, volume: &StateVolume, verdict: Result<Verdict, String>) {
+    fn report(&self, volume: &StateVolume, outcome: Result<SaveOutcome, String>) {
         let vm = self.vm;
         let kind = volume.kind;
         let again = match kind {
@@ -319,24 +319,24 @@ impl VmGuard {
             // Proxmox VE keeps the lock after every failed hibernation (RunState.pm: vm_suspend).
             SaveKind::Hibernation => format!("run `qm unlock {vm}` and try again"),
         };
-        let warning = match verdict {
-            Ok(Verdict::Untouched) => return,
-            Ok(Verdict::Enlarged(size)) => {
+        let warning = match outcome {
+            Ok(SaveOutcome::Untouched) => return,
+            Ok(SaveOutcome::Enlarged(size)) => {
                 tracing::info!(
                     VMID = vm.get(),
                     "VM {vm} is grown, so the volume for its {kind} now has {size}"
                 );
                 return;
             }
-            Ok(Verdict::Refused(why)) => format!(
+            Ok(SaveOutcome::Refused(why)) => format!(
                 "its {kind} is refused, because the VM is grown and {volume} cannot be enlarged: {why}; check that storage or choose \
                  another with `qm set {vm} --vmstatestorage`, then {again}"
             ),
-            Ok(Verdict::Endless) => format!(
+            Ok(SaveOutcome::Endless) => format!(
                 "its {kind} is cancelled, because the guest changes its memory faster than {volume} takes it; wait until the guest \
                  is less busy, then {again}"
             ),
-            Ok(Verdict::TooLate) => format!(
+            Ok(SaveOutcome::TooLate) => format!(
                 "its {kind} is cancelled, because the VM is grown and the save began before its volume could be enlarged; {again}"
             ),
             Err(why) => format!(

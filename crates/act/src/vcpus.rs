@@ -95,7 +95,7 @@ impl<'a> Vcpus<'a> {
 }
 
 /// Waits until the guest has released the vCPU in `slot`, which has this `number`.
-async fn unplug(socket: &Path, slot: &VcpuSlot, number: u32) -> Result<(), String> {
+async fn unplug(socket: &Path, slot: &VcpuSlot, number: u32) -> Result<(), OutcomeCause> {
     let deadline = Instant::now() + RELEASE_WITHIN;
     slot.unplug(socket).await?;
     while Instant::now() < deadline {
@@ -106,5 +106,5 @@ async fn unplug(socket: &Path, slot: &VcpuSlot, number: u32) -> Result<(), Strin
             return Ok(());
         }
     }
-    Err(format!("the guest has not released vCPU {number}"))
+    Err(format!("the guest has not released vCPU {number}").into())
 }

@@ -19,16 +19,16 @@ use crate::client::DEADLINE;
 use crate::context::ServerContext;
 use crate::fields::NoFields;
 use crate::repeats::request_key;
-use crate::response::answered;
-use crate::response::{ApiResponse, ApiResult, data};
+use crate::response::{ApiResponse, ApiResult, answered, data};
 use crate::route::{Elsewhere, Handler, Needs, Route};
 use crate::server::Sources;
 use crate::text::released::add_undo;
-use crate::{CallerRights, CommandResult};
-use crate::{fields, peers};
+use crate::{CallerRights, CommandResult, fields, peers};
 use vm_autoscale_history::Guest;
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{Actor, Command, GuestKind, Moment, NodeName, Subject, Viewer, VmId};
+use vm_autoscale_model::{
+    Actor, Command, GuestKind, Moment, NodeName, Subject, Viewer, VmId, order,
+};
 
 /// The largest size of a body, in bytes.
 const BODY_MAX: usize = 64 << 10;
@@ -101,7 +101,7 @@ impl Call {
         let key = if matches!(command, Command::Hint { .. }) { key } else { None };
         let key = key.map(|key| request_key(&actor, key.as_bytes(), &self.body));
         let rights = caller.rights_for(&shared.sources.access, route.spec.daemon_checks).await?;
-        if let Command::Release { undo_prepare: true, .. } = command {
+        if matches!(command, Command::Release { order, .. } if order.undo_prepare) {
             return self.release_and_undo(command, actor, rights).await;
         }
         match shared.submit_command(command, actor, rights, key).await {
@@ -126,10 +126,7 @@ impl Call {
         {
             let undo = Command::Prepare {
                 vmid: released.vmid,
-                dry_run: false,
-                undo: true,
-                deflate_on_oom: false,
-                only_needed: false,
+                order: order::Prepare { undo: true, ..Default::default() },
             };
             let undone = match run(undo).await {
                 Ok(CommandResult::Prepared(prepared)) => Ok(*prepared),

@@ -31,7 +31,7 @@ pub use caller::CallerRights;
 pub use client::{Client, ClientError, Reply};
 pub use openapi::{description, description_with};
 pub use peers::{FromAllNodes, Missing, PeerRequest, Peers, Pending};
-pub use routes::{MOST_EVENTS, Session, routes};
+pub use routes::{MOST_EVENTS, ManageBody, Session, routes};
 pub use server::{ReportFuture, Request, Server, Sources, StateFeed};
 pub use server::{WEB_USER, listen};
 pub use vm_autoscale_model::{GuestReach, LeftOut, Prepared, Reach, Released, SizesSet};

@@ -14,7 +14,7 @@ use crate::call::Call;
 use crate::fields;
 use crate::response::ApiResult;
 use vm_autoscale_model::schema::Definitions;
-use vm_autoscale_model::{Command, NodeName, Resource, VmId};
+use vm_autoscale_model::{Command, NodeName, Resource, VmId, order};
 
 pub(crate) const CPU: &str = "VM.Config.CPU";
 pub(crate) const MEMORY: &str = "VM.Config.Memory";
@@ -257,20 +257,17 @@ impl Needs {
     /// The permission for `command`. No command is open to all.
     pub(crate) fn right_to(self, node: &NodeName, command: &Command) -> Right {
         let only = match command {
-            Command::Manage { vmid, prepare: true, .. }
-            | Command::Release { vmid, undo_prepare: true, .. } => {
+            Command::Manage { vmid, order: order::Manage { prepare: true, .. } }
+            | Command::Release { vmid, order: order::Release { undo_prepare: true, .. } } => {
                 return Right::on_vm(*vmid, MANAGE_AND_PREPARE);
             }
-            Command::Apply { resource, .. }
-            | Command::UndoRightsize { resource, .. }
-            | Command::Withdraw { resource, .. }
-            | Command::Unlimit { resource, .. } => *resource,
-            Command::Limit { memory: None, .. } | Command::Rightsize { memory: None, .. } => {
-                Some(Resource::Cpu)
-            }
-            Command::Limit { cpu: None, .. } | Command::Rightsize { cpu: None, .. } => {
-                Some(Resource::Memory)
-            }
+            Command::Apply { order, .. } => order.resource,
+            Command::UndoRightsize { order, .. } => order.resource,
+            Command::Withdraw { resource, .. } | Command::Unlimit { resource, .. } => *resource,
+            Command::Rightsize { order, .. } if order.memory.is_none() => Some(Resource::Cpu),
+            Command::Rightsize { order, .. } if order.cpu.is_none() => Some(Resource::Memory),
+            Command::Limit { memory: None, .. } => Some(Resource::Cpu),
+            Command::Limit { cpu: None, .. } => Some(Resource::Memory),
             Command::Hint { at_least, .. } if at_least.len() == 1 => Some(at_least[0].resource()),
             _ => None,
         };
@@ -287,21 +284,16 @@ mod tests {
     fn a_new_size_and_a_preparation_need_the_privileges_of_their_options() {
         let (node, vmid) = ("pve1".parse().unwrap(), "101".parse().unwrap());
         let rightsize = |cpu, memory| {
-            let command = Command::Rightsize { vmid, cpu, memory, dry_run: true };
+            let command =
+                Command::Rightsize { vmid, order: order::Rightsize { cpu, memory, dry_run: true } };
             Needs::Resize.right_to(&node, &command).privileges
         };
         assert_eq!(rightsize(Some(2), None), [CPU]);
         assert_eq!(rightsize(None, Some(Mib(2048))), [MEMORY]);
         assert_eq!(rightsize(Some(2), Some(Mib(2048))), [CPU, MEMORY]);
         let manage = |prepare| {
-            let command = Command::Manage {
-                vmid,
-                profile: None,
-                limits: Default::default(),
-                in_group: false,
-                prepare,
-                dry_run: false,
-            };
+            let command =
+                Command::Manage { vmid, order: order::Manage { prepare, ..Default::default() } };
             let needs = Needs::Guest(&["VM.Config.Options"]);
             needs.right_to(&node, &command).privileges.join(" ")
         };

@@ -24,6 +24,7 @@ use std::sync::LazyLock;
 use crate::route::Route;
 
 pub use events::MOST_EVENTS;
+pub use lifecycle::ManageBody;
 pub(crate) use report::LastReport;
 pub use session::Session;
 

@@ -4,9 +4,8 @@ use vm_autoscale_model::{
     Capability, ConfiguredOptions, Cores, CpuMethod, GuestKind, LedgerSettings, Limits,
     MemoryMethod, Method, Mib, Moment, Resource, Shrink, VmSettings,
 };
-use vm_autoscale_options::TargetSize;
 use vm_autoscale_options::{
-    Hotplug, Methods, StartNodes, VmConfig, advice_for, container_capabilities,
+    Hotplug, Methods, StartNodes, TargetSize, VmConfig, advice_for, container_capabilities,
 };
 use vm_autoscale_pve::{Running, capabilities};
 

@@ -17,8 +17,7 @@ use super::report::virtio_mem_support;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{NodeName, Select, VmId, lock};
 use vm_autoscale_options::StartNodes;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{Datacenter, PmxcfsError, pmxcfs};
+use vm_autoscale_pve::{Datacenter, PmxcfsError, hardware, pmxcfs};
 
 /// /etc/pve under a layout's root.
 #[derive(Debug, Clone)]

@@ -7,12 +7,10 @@ use std::str::Utf8Error;
 
 use super::fault::{ConfigLayer, Fault, Invalid, LoadError, Place, Source};
 use super::file::known_keys;
-use super::merge;
-use super::parse;
 use super::provenance::Provenance;
 use super::report::Diagnostics;
-use super::resolve;
 use super::section::Section;
+use super::{merge, parse, resolve};
 use vm_autoscale_model::Settings;
 
 /// The maximum size of a file. A thousand VMs with a section each need a tenth of it.

@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::check::{self, Conflict};
 use super::file::{File, Layer, VmLayer};
-use super::hooks;
 use super::keys::{self, Key, Values};
 use super::provenance::{Effective, Origin, Provenance};
 use super::report::Diagnostics;
 use super::section::{Spanned, SpannedList};
 use super::units::{Scalar, Tag, nearest};
-use super::windows;
+use super::{hooks, windows};
 use vm_autoscale_model::{PolicyKind, Select, Settings, TrustTags, VmEntry, VmId, VmSettings};
 
 /// The profile below all other profiles.

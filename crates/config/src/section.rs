@@ -24,9 +24,8 @@ use super::form::{Form, KeySpec};
 use super::parse::{Entry, Node, Value};
 use super::provenance::{Effective, Origin};
 use super::report::{Diagnostics, QUOTE, Unknown, path_of};
-use super::units::Scalar;
-use super::units::WrittenLimit;
-use vm_autoscale_model::{Bound, sanitize};
+use super::units::{Scalar, WrittenLimit};
+use vm_autoscale_model::{LimitValue, sanitize};
 
 /// A mapping of the file.
 pub struct Section<'a> {
@@ -95,8 +94,8 @@ impl<'a> Section<'a> {
         range: RangeInclusive<T>,
     ) -> Option<Spanned<WrittenLimit<T>>> {
         self.within(key, &range, |limit: &WrittenLimit<T>| match &limit.bound {
-            Bound::Size(size) => range.contains(size),
-            Bound::Percentage(_) => true,
+            LimitValue::Size(size) => range.contains(size),
+            LimitValue::Percentage(_) => true,
         })
     }
 

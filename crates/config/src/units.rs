@@ -6,13 +6,13 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use jiff::fmt::friendly::{Designator, Spacing, SpanPrinter};
 
-mod bound;
+mod limit_value;
 mod most;
 mod names;
 mod span;
 mod vm_pattern;
 
-pub use bound::WrittenLimit;
+pub use limit_value::WrittenLimit;
 pub(super) use names::ProfileName;
 pub use names::Tag;
 

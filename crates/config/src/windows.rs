@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use super::fault::Place;
 use super::file::{File, Layer};
 use super::form::ValueForm;
-use super::keys;
 use super::provenance::Origin;
 use super::report::Diagnostics;
-use super::resolve;
 use super::section::{Section, Spanned, SpannedList};
 use super::units::{self, Scalar};
-use vm_autoscale_model::{Bound, Days, Moment, Overrides, RelativeLimits, TimeOfDay, Window, Zone};
+use super::{keys, resolve};
+use vm_autoscale_model::{
+    Days, LimitValue, Moment, Overrides, RelativeLimits, TimeOfDay, Window, Zone,
+};
 
 /// The maximum number of windows in a section.
 const WINDOWS: usize = 32;
@@ -293,10 +294,10 @@ pub fn overrides_text(sets: &Overrides) -> String {
     let sets = [
         key_value_text("mode", sets.mode),
         key_value_text("policy", sets.policy),
-        key_value_text("cpu.min", Bound::join(sets.cpu_min, sets.relative.cpu_min)),
-        key_value_text("cpu.max", Bound::join(sets.cpu_max, sets.relative.cpu_max)),
-        key_value_text("memory.min", Bound::join(sets.memory_min, sets.relative.memory_min)),
-        key_value_text("memory.max", Bound::join(sets.memory_max, sets.relative.memory_max)),
+        key_value_text("cpu.min", LimitValue::join(sets.cpu_min, sets.relative.cpu_min)),
+        key_value_text("cpu.max", LimitValue::join(sets.cpu_max, sets.relative.cpu_max)),
+        key_value_text("memory.min", LimitValue::join(sets.memory_min, sets.relative.memory_min)),
+        key_value_text("memory.max", LimitValue::join(sets.memory_max, sets.relative.memory_max)),
     ];
     let sets: Vec<String> = sets.into_iter().flatten().collect();
     sets.join(", ")

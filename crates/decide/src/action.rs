@@ -88,16 +88,16 @@ pub(crate) fn remember(grant: &Grant, learned: &mut Learned, now: Moment) {
         return;
     }
     let state = learned.state_mut(standing.vm, standing.resource);
-    let offer = grant.offer();
+    let reclaimable = grant.reclaimable();
     let grows = grant.allocation_delta() > Size::ZERO;
     state.in_use = match grant.adjustment() {
         Some(adjustment) if !grows => Some(adjustment.in_use),
         _ => None,
     };
-    let has_unused_growth = offer.without_unused_growth.is_some();
-    state.growth_unused_since = has_unused_growth.then(|| now - offer.growth_unused_for);
-    state.low = state.low.after(offer.low_reading);
-    state.calm = state.calm.after(offer.reclaimable_reading);
+    let has_unused_growth = reclaimable.without_unused_growth.is_some();
+    state.growth_unused_since = has_unused_growth.then(|| now - reclaimable.growth_unused_for);
+    state.low = state.low.after(reclaimable.low_reading);
+    state.calm = state.calm.after(reclaimable.reclaimable_reading);
 
     if let Some(request) = grant.refused
         && request.demand.is_above_configured()

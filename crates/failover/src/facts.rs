@@ -128,21 +128,16 @@ impl Cluster {
                 Ok(None) => continue,
                 Err(_) => String::new(),
             };
-            let mut config = VmConfig::parse(&text);
-            if text.is_empty() || config.size_problem.is_some() {
-                config.memory = config.memory.max(last.map_or(Mib::ZERO, |last| last.memory));
-            }
+            let offer = offers.get(&(&entry.node, id)).copied();
+            let config = config_for_failover(
+                &files,
+                id,
+                &text,
+                last.map_or(Mib::ZERO, |last| last.memory),
+                offer,
+            );
             if config.template {
                 continue;
-            }
-            let offer = offers.get(&(&entry.node, id)).copied();
-            // Only the agent that has changed a balloon tells the configured size.
-            if offer.is_none_or(|it| it.configured_size.is_none())
-                && config.shares == Some(0)
-                && !matches!(files.read(&facts_path(id)), Ok(None))
-            {
-                config.shares = None;
-                config.with_pending.iter_mut().for_each(|next| next.shares = None);
             }
             let lines = ConfigLines::new(&text);
             let mut guest = GuestFacts {
@@ -162,18 +157,7 @@ impl Cluster {
                 let on = |node: &NodeName| {
                     shared.or_else(|| offer_of(node)?.hookscripts.get(volume).copied())
                 };
-                let nodes_with = |script| {
-                    names
-                        .iter()
-                        .filter(|it| on(it) == Some(script))
-                        .cloned()
-                        .collect::<BTreeSet<_>>()
-                };
-                if resource == LocalResource::Hookscript {
-                    guest.makes_room_on = nodes_with(Hookscript::MakesRoom);
-                }
-                guest.resources.push((resource, &names - &nodes_with(Hookscript::Missing)));
-                guest.unchecked_on.extend(names.iter().filter(|node| on(node).is_none()).cloned());
+                add_snippet(&mut guest, resource, &names, on);
                 all_snippets.insert((resource, volume.to_owned()));
             }
             guests.push(guest);
@@ -195,6 +179,45 @@ impl Cluster {
         };
         Ok(Some(Self { facts, reports, resources, snippets: all_snippets }))
     }
+}
+
+/// The configuration in `text`, as a failover finds it. `last_memory` is the size in the guest's last status.
+fn config_for_failover(
+    files: &Mounted,
+    id: VmId,
+    text: &str,
+    last_memory: Mib,
+    offer: Option<&GuestOffer>,
+) -> VmConfig {
+    let mut config = VmConfig::parse(text);
+    if text.is_empty() || config.size_problem.is_some() {
+        config.memory = config.memory.max(last_memory);
+    }
+    // Only the agent that has changed a balloon tells the configured size.
+    if offer.is_none_or(|it| it.configured_size.is_none())
+        && config.shares == Some(0)
+        && !matches!(files.read(&facts_path(id)), Ok(None))
+    {
+        config.shares = None;
+        config.with_pending.iter_mut().for_each(|next| next.shares = None);
+    }
+    config
+}
+
+/// Adds a hookscript or a file of cloud-init to `guest`. `on` tells what one of the `nodes` has, if that is known.
+fn add_snippet(
+    guest: &mut GuestFacts,
+    resource: LocalResource,
+    nodes: &BTreeSet<NodeName>,
+    on: impl Fn(&NodeName) -> Option<Hookscript>,
+) {
+    let nodes_with =
+        |script| -> BTreeSet<_> { nodes.iter().filter(|it| on(it) == script).cloned().collect() };
+    if resource == LocalResource::Hookscript {
+        guest.makes_room_on = nodes_with(Some(Hookscript::MakesRoom));
+    }
+    guest.resources.push((resource, nodes - &nodes_with(Some(Hookscript::Missing))));
+    guest.unchecked_on.extend(nodes_with(None));
 }
 
 /// The digest of the settings of an agent that may reclaim memory.

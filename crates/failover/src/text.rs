@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use vm_autoscale_model::counted;
 use vm_autoscale_model::failover::{
     AgentObstacle, Arrivals, Failover, FailoverAnswer, FailoverObstacle, FailoverRisk,
     LocalResource, NodeLoss, Scheduler, Takeover,
 };
 use vm_autoscale_model::report::NextCommand;
-use vm_autoscale_model::{Mib, NodeName, VmId};
+use vm_autoscale_model::{Mib, NodeName, VmId, counted};
 
 /// A sentence names at most this many nodes.
 const NAMED_NODES: usize = 4;

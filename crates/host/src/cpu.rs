@@ -5,8 +5,7 @@ use std::path::Path;
 use procfs::{FromBufReadSI, KernelStats};
 
 use super::file::{ReadError, read_text};
-use vm_autoscale_model::Cores;
-use vm_autoscale_model::numbers;
+use vm_autoscale_model::{Cores, numbers};
 
 /// The counters of /proc/stat at one moment, in clock ticks, summed over all CPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -37,7 +37,7 @@ pools! {
         CHANGE_FILES: 16, 5;
         /// Reads the process of a VM during a change.
         CHANGE_PROCESSES: 48, 2;
-        /// Reads the files of a VM before a visit to its guest agent, partly under the lock of the VM.
+        /// Reads the files of a VM before a call to its guest agent, partly under the lock of the VM.
         GUEST_AGENTS: 4, 2;
         /// Reads the configuration of a VM that may be about to be saved.
         SAVES: 4, 10;

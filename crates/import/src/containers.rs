@@ -5,13 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Options;
-use super::channels;
 use super::convert::{Converter, listed, memory_text, percent};
 use super::draft::{Value, from};
 use super::machines::is_address_of;
 use super::old::{Flag, Number, Words};
 use super::report::{Line, LineResult};
+use super::{Options, channels};
 use vm_autoscale_config::{Scalar, Section, Spanned};
 use vm_autoscale_model::VmId;
 

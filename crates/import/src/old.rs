@@ -1,7 +1,6 @@
 //! Parses the booleans, numbers and texts of the old tools, which read YAML 1.1.
 
-use vm_autoscale_config::Scalar;
-use vm_autoscale_config::ValueForm;
+use vm_autoscale_config::{Scalar, ValueForm};
 use vm_autoscale_model::sanitize;
 
 /// The maximum lengths of numbers and texts.

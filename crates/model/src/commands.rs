@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 pub(crate) mod correction;
+pub mod order;
 pub(crate) mod preparation;
 pub(crate) mod release_warning;
 pub(crate) mod resizing;

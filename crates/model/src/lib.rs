@@ -33,6 +33,7 @@ pub use commands::command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
 };
 pub use commands::correction::DimmsUndone;
+pub use commands::order;
 pub use commands::preparation::{
     BeforePrepare, CEILING_PER_OVERHEAD, DEFLATION_ARGUMENT, DeflateOnOom, GrowthRange, Prepared,
     TerraformLines, Undone,
@@ -90,13 +91,13 @@ pub use observed::snapshot::{
 };
 pub use report::sizing::{is_worth_a_cut, least_after_one_cut, sufficient_size};
 pub use settings::ambiguous_limit::{AmbiguousLimit, AmbiguousLimits};
-pub use settings::bound::{AdminLimits, Bound, Percentage, RelativeLimits};
 pub use settings::exclusion::{EXCLUDING_TAG, Exclusion, GuestSize, IgnoredTag, has_excluding_tag};
 pub use settings::hint::{Hint, KEY_LIFETIME, LONGEST_HINT, RequestKey};
 pub use settings::hook::Hook;
 pub use settings::ledger::{
     Budget, BudgetUse, Consumption, Hours, LedgerSettings, Period, PeriodConsumption, Price, Prices,
 };
+pub use settings::limit_value::{AdminLimits, LimitValue, Percentage, RelativeLimits};
 pub use settings::limits::Limits;
 pub use settings::program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use settings::schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};

@@ -204,7 +204,7 @@ pub struct ResourceNeed {
     #[serde(default)]
     pub may_be_cache: bool,
     /// The source of `peak`.
-    pub days_of_data: Option<DaysOfData>,
+    pub peak_source: Option<PeakSource>,
     /// The time that the data covers, in days.
     pub days: f64,
     /// Whether the data covers less than a week. No smaller size is advised then.
@@ -235,8 +235,7 @@ pub struct EarlierPeak {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
-#[schemars(rename = "Evidence")]
-pub enum DaysOfData {
+pub enum PeakSource {
     /// The records of Proxmox VE.
     Records,
     /// The samples of the agent.

@@ -1,7 +1,6 @@
 //! The settings in the form that the program uses: typed, checked and with all defaults.
 
 pub(crate) mod ambiguous_limit;
-pub(crate) mod bound;
 mod damping;
 mod defaults;
 pub(crate) mod exclusion;
@@ -9,6 +8,7 @@ mod guest_agent;
 pub(crate) mod hint;
 pub(crate) mod hook;
 pub(crate) mod ledger;
+pub(crate) mod limit_value;
 pub(crate) mod limits;
 pub(crate) mod program;
 pub(crate) mod schedule;

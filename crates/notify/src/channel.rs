@@ -14,8 +14,7 @@ use super::settings::ChannelSettings;
 use super::smtp::Smtp;
 use super::webhook::Webhook;
 use vm_autoscale_config::Section;
-use vm_autoscale_model::NodeName;
-use vm_autoscale_model::span;
+use vm_autoscale_model::{NodeName, span};
 
 /// The directory in which systemd keeps the credentials while the service runs (systemd.exec(5), "Credentials").
 const SERVICE_CREDENTIALS: &str = "run/credentials/vm-autoscale.service";

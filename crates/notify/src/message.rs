@@ -16,10 +16,9 @@ use super::settings::Templates;
 use super::template::{TemplateError, TemplateFormat, render};
 use super::topic::scale_up;
 use super::wording::{headline, line, sentence, time, title};
-use vm_autoscale_model::counted;
 use vm_autoscale_model::{
     Event, EventKind, GuestKind, Moment, NodeName, Resource, Severity, Topic, VmId, VmName, VmRef,
-    Zone,
+    Zone, counted,
 };
 use vm_autoscale_present::advice;
 

@@ -20,8 +20,7 @@ use super::topic::recovery;
 use super::wording::bounded;
 use super::worker::{Worker, WorkerControl};
 use vm_autoscale_host::clock;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Event, EventKind, Moment, lock};
+use vm_autoscale_model::{Event, EventKind, Moment, counted, lock};
 
 /// Event numbers for each millisecond. Numbers contain the time, so that they are unique over restarts.
 const PER_MILLISECOND: u64 = 1_000;

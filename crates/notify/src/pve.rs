@@ -13,9 +13,8 @@ use serde::Serialize;
 
 use super::channel::{NodeContext, SendResult};
 use super::files::access;
-use super::mail;
 use super::message::Message;
-use super::program;
+use super::{mail, program};
 use vm_autoscale_config::Section;
 use vm_autoscale_pve::trusted_command;
 

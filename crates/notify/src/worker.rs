@@ -13,8 +13,7 @@ use super::message::Message;
 use super::notifier::{ChannelState, NotifierContext};
 use super::queue::{Batch, HealthChange, Next};
 use super::settings::ChannelSettings;
-use vm_autoscale_model::{EventKind, Problem};
-use vm_autoscale_model::{counted, span};
+use vm_autoscale_model::{EventKind, Problem, counted, span};
 use vm_autoscale_present::failed_channel;
 
 /// The settings of a worker, and whether it must end.

@@ -18,8 +18,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_options::ladder::DimmLimits;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh};
+use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh, hardware};
 use vm_autoscale_schedule::visits::Visits;
 
 use super::arrivals::Arrivals;

@@ -1,5 +1,5 @@
 //! Reads the size and the need of any guest of the node, whether it is managed or not. A survey costs a few reads of
-//! files and one visit to QEMU's monitor for each guest.
+//! files and one exchange to QEMU's monitor for each guest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::container::Kills;
-use super::container::{ContainerPressure, container_power};
+use super::container::{ContainerPressure, Kills, container_power};
 use super::guest::{self, GuestSystem, StatsTracker};
 use super::inspect::own_cache;
 use super::vm::cache_misses::CacheMisses;

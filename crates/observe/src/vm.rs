@@ -19,9 +19,8 @@ use vm_autoscale_model::{
     Balloon, Capabilities, Capability, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib,
     Moment, NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
 };
-use vm_autoscale_options::TargetSize;
-use vm_autoscale_options::VmConfig;
 use vm_autoscale_options::ladder::DimmLimits;
+use vm_autoscale_options::{TargetSize, VmConfig};
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::VcpuThread;
 use vm_autoscale_pve::qmp::{Answers, LastFetch, Polling, Questions, Status};

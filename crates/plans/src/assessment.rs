@@ -2,19 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::Inspection;
+use crate::{Inputs, Inspection, PrepareOrder, Refusal, automatic, ceiling, reach};
 use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::{
-    Actor, AdminLimits, Bound, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
-    GrowthRange, GuestKind, GuestReach, Hindrance, Limits, MemoryAccount, MemoryMethod, Method,
-    Mib, Mode, Moment, NodeObstacle, PlugFault, RequestedLimits, Resource, Selection, UserLimits,
-    VmSettings,
+    Actor, AdminLimits, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
+    GrowthRange, GuestKind, GuestReach, Hindrance, LimitValue, Limits, MemoryAccount, MemoryMethod,
+    Method, Mib, Mode, Moment, NodeObstacle, PlugFault, RequestedLimits, Resource, Selection,
+    UserLimits, VmSettings,
 };
 use vm_autoscale_options::advice::resize::size_of;
 use vm_autoscale_options::{Hotplug, Methods};
 use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges};
-
-use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach};
 
 /// The advice for one set of limits.
 #[derive(Debug, Clone)]
@@ -104,8 +102,8 @@ impl Assessment {
             && let Some(failed) = failed_plug
         {
             let why = failed.fault.to_string();
-            let can_visit = guest.config.has_guest_agent() && own.guest_agent.onlines_vcpus();
-            let stays_offline = failed.fault == PlugFault::Offline && !can_visit;
+            let can_call = guest.config.has_guest_agent() && own.guest_agent.onlines_vcpus();
+            let stays_offline = failed.fault == PlugFault::Offline && !can_call;
             hindrances.push((
                 Resource::Memory,
                 if failed.is_lasting || stays_offline {
@@ -123,7 +121,7 @@ impl Assessment {
         // The slots of a clone do not say how many of them it may use.
         if let Some(max) = admins.cpu.max {
             let range = inherited.cpu.get_or_insert(RequestedLimits { min: None, max: None });
-            range.max.get_or_insert(Bound::Size(max));
+            range.max.get_or_insert(LimitValue::Size(max));
         }
         let for_clones =
             (guest.config.template && inherited != AdminLimits::default()).then(|| ForClones {

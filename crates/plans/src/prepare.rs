@@ -2,10 +2,9 @@
 
 use crate::assessment::{Advised, Assessment, Automatic, Due};
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
-use vm_autoscale_model::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
-    AdminLimits, CpuMethod, DeflateOnOom, DimmsUndone, GrowthRange, GuestKind, Prepared, Start,
-    VirtioMemChange, VmId, VmSettings,
+    ADD_UDEV_RULE, AdminLimits, CPU_LIMIT_COSTS, CpuMethod, DeflateOnOom, DimmsUndone, GrowthRange,
+    GuestKind, Prepared, Start, VirtioMemChange, VmId, VmSettings, cpu_limit_offer,
 };
 use vm_autoscale_options::advice::{DeviceChange, deflation, terraform};
 use vm_autoscale_options::{Advice, Hotplug, VmConfig, read_notes, set_command};

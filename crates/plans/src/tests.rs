@@ -16,10 +16,9 @@ use std::collections::BTreeMap;
 
 use files::Files;
 use vm_autoscale_cluster::{OwnedConfig, authorize, config_path, record_intent};
-use vm_autoscale_model::Stored;
 use vm_autoscale_model::{
-    Actor, AdminLimits, Amount, Bound, MemoryAccount, MemoryMethod, NodeName, RequestedLimits,
-    Resource, Settings, Size, SizesSet, VmId,
+    Actor, AdminLimits, Amount, LimitValue, MemoryAccount, MemoryMethod, NodeName, RequestedLimits,
+    Resource, Settings, Size, SizesSet, Stored, VmId,
 };
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_options::config_file::ConfigLines;
@@ -170,7 +169,7 @@ impl Node {
 }
 
 fn prepare_for_12_gib() -> Prepare {
-    let memory = Some(RequestedLimits { min: None, max: Some(Bound::Size(Mib(12288))) });
+    let memory = Some(RequestedLimits { min: None, max: Some(LimitValue::Size(Mib(12288))) });
     let order = PrepareOrder {
         is_root: true,
         vm: vm(),

@@ -1,10 +1,8 @@
 //! The condition for the next change of a resource, as the end of the sentence "Acts when …".
 
-use vm_autoscale_model::just_changed;
-use vm_autoscale_model::remaining;
 use vm_autoscale_model::{
     Amount, FixedBy, GuestKind, MemoryLimit, Moment, NextShrink, Outlook, Reason, Resource,
-    Verdict, VmId,
+    Verdict, VmId, just_changed, remaining,
 };
 
 /// The end of the sentence "Acts when …" during a change.

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 
-use vm_autoscale_model::committed_suffix;
-use vm_autoscale_model::range_section;
 use vm_autoscale_model::report::{GrowthStep, GuestNeed};
 use vm_autoscale_model::{
     Amount, Argv, GuestKind, HostLimits, MemoryLimit, Method, MethodObstacle, Moment, NodeName,
-    Reading, Reason, Resource, Verdict, VmId, VmName, command_line, sufficient_size,
+    Reading, Reason, Resource, Verdict, VmId, VmName, command_line, committed_suffix,
+    range_section, sufficient_size,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.

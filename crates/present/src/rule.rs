@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Reason, Resource};
+use vm_autoscale_model::{Reason, Resource, span};
 
 /// The rule for `resource` of a VM that keeps its peaks for `window` and has the setting `patience`.
 pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -> String {

@@ -2,14 +2,12 @@
 
 use serde::Serialize;
 
-use vm_autoscale_model::counted;
 use vm_autoscale_model::failover::{Failover, FailoverAnswer, NodeLoss};
 use vm_autoscale_model::report::PressureKind;
-use vm_autoscale_model::rounded_memory;
 use vm_autoscale_model::weekly::{
     GrownGuest, MissingNode, OversizedGuest, StarvedGuest, Week, WeekGuest,
 };
-use vm_autoscale_model::{Mib, VmId, Zone};
+use vm_autoscale_model::{Mib, VmId, Zone, counted, rounded_memory};
 
 /// The most VMIDs in a sentence.
 const MOST_NUMBERS: usize = 20;

@@ -12,11 +12,10 @@ use super::qmp::Answers;
 use vm_autoscale_model::{
     Amount, Capabilities, Capability, CapabilityCause, Cores, Mib, Moment, Setting,
 };
-use vm_autoscale_options::TargetSize;
 use vm_autoscale_options::advice::{Methods, StartNodes, advice_for, hotplug_by_hand};
 use vm_autoscale_options::config_file::{Hotplug, VmConfig};
 use vm_autoscale_options::ladder::{DimmLimits, Ladder};
-use vm_autoscale_options::virtio_mem;
+use vm_autoscale_options::{TargetSize, virtio_mem};
 
 /// Proxmox VE makes QEMU poll the guest every 2 s (QemuServer.pm: vm_start_nolock). After five missed polls, the
 /// balloon driver counts as not responding.

@@ -2,11 +2,11 @@
 //! in the guest. The guest controls every answer, so none is trusted.
 //!
 //! The socket serves one client at a time, and a backup needs it for its freeze. A backup first sets `lock`, for which
-//! it needs the lock file of the VM (VZDump/QemuServer.pm: lock_vm; AbstractConfig.pm: set_lock). So a visit holds that
+//! it needs the lock file of the VM (VZDump/QemuServer.pm: lock_vm; AbstractConfig.pm: set_lock). So a call holds that
 //! file, and takes place only if the VM has no `lock`, or if QEMU is writing the backup. The freeze comes before that
 //! (VZDump/QemuServer.pm: archive_pbs, archive_vma), and a frozen guest agent refuses all our commands.
 //!
-//! After a time-out, short visits without a request collect the late answer. Until a client reads it, qemu-ga retries its
+//! After a time-out, short calls without a request collect the late answer. Until a client reads it, qemu-ga retries its
 //! write without a pause, which takes a whole vCPU.
 
 mod commands;
@@ -27,15 +27,15 @@ use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestKind, Mib, NodeName, Resource, VmId, lock};
 use vm_autoscale_options::VmConfig;
 
-/// The time without visits after a time-out. It doubles with each further one: a guest that boots answers soon, and a
+/// The time without calls after a time-out. It doubles with each further one: a guest that boots answers soon, and a
 /// guest without an agent never does.
 const FIRST_REST: Duration = Duration::from_secs(30);
 const LONGEST_REST: Duration = Duration::from_secs(600);
-/// The pauses before the visits that collect a late answer. They double up to [`FIRST_REST`], until the next request is due.
+/// The pauses before the calls that collect a late answer. They double up to [`FIRST_REST`], until the next request is due.
 const FIRST_COLLECTION: Duration = Duration::from_millis(500);
 /// The time for which a command waits for late answers before it ends.
 const COMMAND_WAITS: Duration = Duration::from_secs(5);
-/// The time that a visit waits for the lock file, and the pause between two attempts.
+/// The time that a call waits for the lock file, and the pause between two attempts.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -50,7 +50,7 @@ pub enum GuestAgentError {
     /// A file of the VM or the socket cannot be used.
     #[error("the guest agent cannot be reached: {0}")]
     Unreachable(String),
-    /// This visit or a recent one timed out.
+    /// This call or a recent one timed out.
     #[error(
         "the guest agent does not answer in time; if that goes on, check that qemu-guest-agent runs in the guest"
     )]
@@ -109,7 +109,7 @@ pub struct GuestAgents {
 }
 
 /// An open connection. The lock file is released after the socket is closed.
-struct Visit {
+struct Call {
     session: Session,
     config: VmConfig,
     _lock: File,
@@ -123,8 +123,8 @@ impl GuestAgents {
     /// The memory that the guest needs, without page cache, according to its /proc/meminfo.
     pub async fn memory_need(&self, vm: VmId) -> Result<Mib, GuestAgentError> {
         self.unless_silent(vm, async {
-            let mut visit = self.begin_visit(vm).await?;
-            commands::memory_need(&mut visit.session, commands::most_memory(&visit.config)).await
+            let mut call = self.begin_call(vm).await?;
+            commands::memory_need(&mut call.session, commands::most_memory(&call.config)).await
         })
         .await
     }
@@ -132,21 +132,21 @@ impl GuestAgents {
     /// Brings the `plugged` vCPUs or memory blocks online. Returns how many the guest was asked for.
     pub async fn bring_online(&self, vm: VmId, plugged: Plugged) -> Result<usize, GuestAgentError> {
         self.unless_silent(vm, async {
-            let mut visit = self.begin_visit(vm).await?;
-            commands::bring_online(&mut visit.session, plugged, &visit.config).await
+            let mut call = self.begin_call(vm).await?;
+            commands::bring_online(&mut call.session, plugged, &call.config).await
         })
         .await
     }
 
     /// Lets the guest bring plugged memory online by itself for the rest of its boot, and brings the present blocks online.
     pub async fn keep_memory_online(&self, vm: VmId) -> Result<(), GuestAgentError> {
-        // A visit before the guest agent runs would time out, and delay the next one.
+        // A call before the guest agent runs would time out, and delay the next one.
         if qmp::is_guest_agent_port_closed(&self.layout.qmp_socket(vm)).await == Ok(true) {
             return Err(GuestAgentError::Silent);
         }
         let choose_policy = async {
-            let mut visit = self.begin_visit(vm).await?;
-            commands::keep_memory_online(&mut visit.session).await
+            let mut call = self.begin_call(vm).await?;
+            commands::keep_memory_online(&mut call.session).await
         };
         match self.unless_silent(vm, choose_policy).await {
             // The RHEL family blocks the commands for files, but not those for memory blocks.
@@ -159,13 +159,13 @@ impl GuestAgents {
     async fn unless_silent<T>(
         &self,
         vm: VmId,
-        visit: impl Future<Output = Result<T, GuestAgentError>>,
+        call: impl Future<Output = Result<T, GuestAgentError>>,
     ) -> Result<T, GuestAgentError> {
         let last = lock(&self.silent).get(&vm).copied();
         if last.is_some_and(|(since, rest)| since.elapsed() < rest) {
             return Err(GuestAgentError::Silent);
         }
-        let result = visit.await;
+        let result = call.await;
         let mut silent = lock(&self.silent);
         silent.retain(|id, (since, _)| *id != vm && since.elapsed() < 2 * LONGEST_REST);
         if matches!(result, Err(GuestAgentError::Silent)) {
@@ -180,16 +180,16 @@ impl GuestAgents {
         result
     }
 
-    /// Visits `vm` until its late answer has come, or for the time of its `rest`.
+    /// Calls `vm` until its late answer has come, or for the time of its `rest`.
     async fn collect_late_answer(&self, vm: VmId, rest: Duration) {
         let began = Instant::now();
         let mut pause = FIRST_COLLECTION;
         while began.elapsed() + pause < rest {
             sleep(pause).await;
             pause = FIRST_REST.min(2 * pause);
-            match self.begin_visit(vm).await {
-                Ok(mut visit) => {
-                    if visit.session.collect_late_answers().await {
+            match self.begin_call(vm).await {
+                Ok(mut call) => {
+                    if call.session.collect_late_answers().await {
                         return;
                     }
                 }
@@ -199,7 +199,7 @@ impl GuestAgents {
         }
     }
 
-    /// Waits a few seconds for the late answers of the visits that timed out. A command calls this before it ends.
+    /// Waits a few seconds for the late answers of the calls that timed out. A command calls this before it ends.
     pub async fn finish(&self) {
         let mut collectors = std::mem::take(&mut *lock(&self.collectors));
         let all = async { while collectors.join_next().await.is_some() {} };
@@ -207,7 +207,7 @@ impl GuestAgents {
         let _ = timeout(COMMAND_WAITS, all).await;
     }
 
-    async fn begin_visit(&self, vm: VmId) -> Result<Visit, GuestAgentError> {
+    async fn begin_call(&self, vm: VmId) -> Result<Call, GuestAgentError> {
         let path = self.layout.config_lock(GuestKind::Qemu, vm);
         let file = blocking(move || File::options().create(true).append(true).open(path)).await?;
         let began = Instant::now();
@@ -238,7 +238,7 @@ impl GuestAgents {
             return Err(GuestAgentError::Locked);
         }
         let session = Session::open(&self.layout.guest_agent_socket(vm)).await?;
-        Ok(Visit { session, config, _lock: file })
+        Ok(Call { session, config, _lock: file })
     }
 }
 

@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use super::vmlist::Member;
-use super::vmlist::Members;
+use super::vmlist::{Member, Members};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;

@@ -35,7 +35,7 @@ pub use single::{
 pub use slots::{VcpuSlot, query_vcpu_slots};
 pub use statistics::{GuestStats, LastFetch, Polling, READS_AFTER};
 
-/// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
+/// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole exchange takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor
 /// (QMPClient.pm).
 pub const BORROW: Duration = Duration::from_millis(200);
@@ -48,17 +48,17 @@ pub fn borrow_after(misses: u32) -> Duration {
     if misses < 2 { BORROW } else { LONG_BORROW }
 }
 
-/// The result of `visit`, which gets the time limit. A visit that ran out of time and is not `whole` is repeated, up to
+/// The result of `exchange`, which gets the time limit. An exchange that ran out of time and is not `whole` is repeated, up to
 /// the first one with [`LONG_BORROW`].
 async fn until_whole<T, F: Future<Output = T>>(
-    visit: impl Fn(Duration) -> F,
+    exchange: impl Fn(Duration) -> F,
     whole: impl Fn(&T) -> bool,
 ) -> T {
     let mut misses = 0;
     loop {
         let limit = borrow_after(misses);
         let began = Instant::now();
-        let result = visit(limit).await;
+        let result = exchange(limit).await;
         if whole(&result) || began.elapsed() < limit || limit == LONG_BORROW {
             return result;
         }
@@ -84,12 +84,12 @@ pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, Qm
     query_monitor_for(Questions::SIZES, socket, limit).await
 }
 
-/// The answers of the QEMU at `socket` about its memory. A slow QEMU gets up to three visits, see [`borrow_after`].
+/// The answers of the QEMU at `socket` about its memory. A slow QEMU gets up to three exchanges, see [`borrow_after`].
 pub async fn query_guest_memory(socket: &Path) -> Result<Answers, QmpError> {
     query_guest_memory_with(Questions::default(), socket).await
 }
 
-/// Switches QEMU's polling of the statistics on, which an agent that was killed during a visit can have left off.
+/// Switches QEMU's polling of the statistics on, which an agent that was killed during an exchange can have left off.
 pub async fn resume_polling(socket: &Path) -> Result<(), QmpError> {
     let questions = Questions { polling: Polling::TurnOn, ..Questions::default() };
     query_guest_memory_with(questions, socket).await.map(drop)
@@ -100,8 +100,8 @@ pub async fn query_guest_memory_with(
     questions: Questions,
     socket: &Path,
 ) -> Result<Answers, QmpError> {
-    let visit = |limit| query_monitor_for(questions, socket, limit);
-    until_whole(visit, |answers| answers.as_ref().is_ok_and(|it| !it.are_cut_off())).await
+    let exchange = |limit| query_monitor_for(questions, socket, limit);
+    until_whole(exchange, |answers| answers.as_ref().is_ok_and(|it| !it.are_cut_off())).await
 }
 
 /// Sends `questions` to the QEMU at `socket`. Each connection ends within `limit` (usually [`BORROW`]). A slow QEMU gets

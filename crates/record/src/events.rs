@@ -21,8 +21,9 @@ pub use tail::{EventCursor, InvalidEventId, NewEvents, end, since};
 use super::{HourlyWarnings, ProblemTracker, VmState};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_lines;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{ChangeResult, DecodeError, Event, EventKind, Resource, Stored, VmId};
+use vm_autoscale_model::{
+    ChangeResult, DecodeError, Event, EventKind, Resource, Stored, VmId, counted,
+};
 
 /// The size limit of one file: about 20,000 events. Both files together contain up to twice as many.
 const FULL: u64 = 8 << 20;

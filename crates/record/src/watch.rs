@@ -18,8 +18,7 @@ use vm_autoscale_model::{
     Selection, Settings, Snapshot, Verdict, VmId, VmRef, VmView,
 };
 use vm_autoscale_present as present;
-use vm_autoscale_present::rightsize_problem;
-use vm_autoscale_present::way_to_grow;
+use vm_autoscale_present::{rightsize_problem, way_to_grow};
 
 use super::state::LastingProblem;
 use absence::{Absence, absence};

@@ -9,12 +9,12 @@ use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
 use vm_autoscale_model::report::{
-    GrowthStep, GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, SizeVerdict,
+    GrowthStep, GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, Rightsized,
+    SizeVerdict,
 };
-use vm_autoscale_model::{CONFIG_FILE, range_section};
 use vm_autoscale_model::{
-    Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power, Resource,
-    Settings, VmId, VmSettings,
+    CONFIG_FILE, Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power,
+    Resource, Settings, VmId, VmSettings, range_section,
 };
 use vm_autoscale_observe::GuestReading;
 use vm_autoscale_options::VmConfig;
@@ -35,12 +35,24 @@ pub(crate) struct Assessor {
     pub(crate) settings: Arc<Settings>,
 }
 
+/// What the assessments of a guest's two resources share.
+struct Subject<'a> {
+    reading: &'a GuestReading,
+    managed: bool,
+    resize: &'a Resize<'a>,
+    settings: &'a Result<Cow<'a, VmSettings>, String>,
+    configured: ConfiguredOptions,
+    rightsized: Option<Rightsized>,
+    /// The baseline, if the agent has changed the guest.
+    own: Option<&'a ConfiguredOptions>,
+}
+
 impl Assessor {
     pub(crate) fn assess(
         &self,
         reading: &GuestReading,
         managed: bool,
-        [cpu, mut memory]: [Past; 2],
+        [cpu, memory]: [Past; 2],
     ) -> GuestNeed {
         let config = reading.guest.config.clone().unwrap_or_default();
         let resize = Resize { id: reading.guest.id, config: &config, node: &self.facts };
@@ -49,107 +61,17 @@ impl Assessor {
         let configured = own.copied().unwrap_or_else(|| config.configured_options());
         let candidate = self.facts.datacenter.candidate(reading.guest.id, &config);
         let settings = self.settings_of(&candidate, &config);
-        let judge = |resource, [has, usable, own, now]: [Option<f64>; 4], past: Past| {
-            let (Some(has), false) = (has, reading.power == Power::Stopped) else {
-                let is_stopped = reading.power == Power::Stopped;
-                return ResourceNeed {
-                    verdict: if is_stopped { SizeVerdict::Stopped } else { SizeVerdict::Unknown },
-                    has,
-                    configured: own.or(has),
-                    ..ResourceNeed::default()
-                };
-            };
-            let resized = rightsized.and_then(|done| done.resource(resource));
-            let own = own.unwrap_or(has);
-            let is_memory = resource == Resource::Memory;
-            let is_cut = resized.is_some_and(|it| !it.pending && it.to < it.from);
-            let minimum = match &settings {
-                Ok(settings) => {
-                    settings.minimum(resource, &configured.before(rightsized)).map(|it| it.value())
-                }
-                Err(_) => Some(own),
-            };
-            let observed = Observed {
-                resource,
-                at: self.at,
-                managed,
-                sizes: Sizes {
-                    has,
-                    usable: usable.unwrap_or(has),
-                    own,
-                    pending: resized.filter(|it| it.pending).map(|it| it.to),
-                    cut_at: if is_cut { rightsized.map(|done| done.at) } else { None },
-                    minimum,
-                },
-                now,
-                counted_kills: if is_memory { reading.kills } else { 0 },
-                most_used: if is_memory { reading.most_used.map(Mib::as_f64) } else { None },
-                past,
-                guest: &resize,
-            };
-            let mut need = observed.judge();
-            let maximum = settings.as_ref().ok().and_then(|it| it.maximum(resource, &configured));
-            need.maximum = maximum.map(|it| it.value());
-            need.grow_to = need.grow_to.map(|size| need.maximum.map_or(size, |max| max.max(size)));
-            let larger = need
-                .size
-                .filter(|size| *size > own && (need.is_starved() || need.grow_to.is_some()));
-            match (&settings, larger) {
-                (Ok(settings), Some(size))
-                    if !resize.can_grow(resource.amount(size), settings, &configured) =>
-                {
-                    need.grow_to = None;
-                    need.cannot_grow = true;
-                }
-                (Ok(_), _) => {}
-                (Err(why), _) => {
-                    need.minimum = None;
-                    need.missing.push(format!(
-                        "no smaller size is recommended, because its minimum is unknown: {why}"
-                    ));
-                }
-            }
-            need
+        let subject = Subject {
+            reading,
+            managed,
+            resize: &resize,
+            settings: &settings,
+            configured,
+            rightsized,
+            own,
         };
-
-        let [has, now] = [reading.cores, reading.cpu_need].map(|cores| cores.map(Cores::as_f64));
-        // QEMU's own threads can raise the usage above the vCPUs.
-        let now = now.zip(has).map(|(now, has)| now.min(has));
-        let own_cores = own.and_then(|own| self.cores_of(own));
-        let mut cpu = judge(Resource::Cpu, [has, has, own_cores, now], cpu);
-        if config.cores == 0 && config.cpulimit.is_none() && !cpu.is_starved() {
-            // A container without a limit shares the CPUs of the node; it has no size to reduce.
-            cpu.no_advice = None;
-        }
-
-        // The balloon that pvestatd moves is no size that the admin chose.
-        let has = reading
-            .memory
-            .map(|now| if config.auto_ballooning().can_lower() { config.memory } else { now });
-        let now = reading.memory_need.as_ref().ok().copied();
-        // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
-        // that the guest has statistics, and that only this reading failed.
-        let last = memory.spans.last().map(|span| self.at.since(span.from));
-        if now.is_none() && last.is_some_and(|age| age > RECENT_SAMPLE) {
-            memory.spans.clear();
-        }
-        memory.pressure_events.extend(reading.memory_pressure().into_iter().map(|kind| {
-            PressureEvent {
-                kind,
-                last: self.at,
-                size: reading.memory.unwrap_or_default().as_f64(),
-                lasts: true,
-            }
-        }));
-        let sizes = [
-            has,
-            reading.memory,
-            // Reclaimed memory leaves no baseline, so the present size is not the configured one.
-            (own.is_some() || reading.guest.valid_config().is_ok())
-                .then(|| configured.most_memory()),
-            now,
-        ];
-        let mut memory = judge(Resource::Memory, sizes.map(|it| it.map(Mib::as_f64)), memory);
+        let mut cpu = self.assess_cpu(&subject, cpu);
+        let mut memory = self.assess_memory(&subject, memory);
         memory.may_be_cache = reading.may_be_cache;
         if let Ok(settings) = &settings {
             advise_memory_for_vcpus(&mut cpu, &mut memory, &resize, settings, &configured);
@@ -208,6 +130,124 @@ impl Assessor {
             guest.next = next_commands(&guest, &config, self.at, can_opt_in, can_get_balloon);
         }
         guest
+    }
+
+    fn assess_cpu(&self, subject: &Subject<'_>, past: Past) -> ResourceNeed {
+        let Subject { reading, own, resize: Resize { config, .. }, .. } = *subject;
+        let [has, now] = [reading.cores, reading.cpu_need].map(|cores| cores.map(Cores::as_f64));
+        // QEMU's own threads can raise the usage above the vCPUs.
+        let now = now.zip(has).map(|(now, has)| now.min(has));
+        let own_cores = own.and_then(|own| self.cores_of(own));
+        let mut cpu = self.judge(subject, Resource::Cpu, [has, has, own_cores, now], past);
+        if config.cores == 0 && config.cpulimit.is_none() && !cpu.is_starved() {
+            // A container without a limit shares the CPUs of the node; it has no size to reduce.
+            cpu.no_advice = None;
+        }
+
+        cpu
+    }
+
+    fn assess_memory(&self, subject: &Subject<'_>, mut past: Past) -> ResourceNeed {
+        let Subject { reading, own, configured, resize: Resize { config, .. }, .. } = *subject;
+        // The balloon that pvestatd moves is no size that the admin chose.
+        let has = reading
+            .memory
+            .map(|now| if config.auto_ballooning().can_lower() { config.memory } else { now });
+        let now = reading.memory_need.as_ref().ok().copied();
+        // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
+        // that the guest has statistics, and that only this reading failed.
+        let last = past.spans.last().map(|span| self.at.since(span.from));
+        if now.is_none() && last.is_some_and(|age| age > RECENT_SAMPLE) {
+            past.spans.clear();
+        }
+        past.pressure_events.extend(reading.memory_pressure().into_iter().map(|kind| {
+            PressureEvent {
+                kind,
+                last: self.at,
+                size: reading.memory.unwrap_or_default().as_f64(),
+                lasts: true,
+            }
+        }));
+        let sizes = [
+            has,
+            reading.memory,
+            // Reclaimed memory leaves no baseline, so the present size is not the configured one.
+            (own.is_some() || reading.guest.valid_config().is_ok())
+                .then(|| configured.most_memory()),
+            now,
+        ];
+        self.judge(subject, Resource::Memory, sizes.map(|it| it.map(Mib::as_f64)), past)
+    }
+
+    /// Judges one resource. The sizes are the present one, its usable part, the configured one and the present need.
+    fn judge(
+        &self,
+        subject: &Subject<'_>,
+        resource: Resource,
+        [has, usable, own, now]: [Option<f64>; 4],
+        past: Past,
+    ) -> ResourceNeed {
+        let Subject { reading, managed, resize, settings, configured, rightsized, .. } = *subject;
+
+        let (Some(has), false) = (has, reading.power == Power::Stopped) else {
+            let is_stopped = reading.power == Power::Stopped;
+            return ResourceNeed {
+                verdict: if is_stopped { SizeVerdict::Stopped } else { SizeVerdict::Unknown },
+                has,
+                configured: own.or(has),
+                ..ResourceNeed::default()
+            };
+        };
+        let resized = rightsized.and_then(|done| done.resource(resource));
+        let own = own.unwrap_or(has);
+        let is_memory = resource == Resource::Memory;
+        let is_cut = resized.is_some_and(|it| !it.pending && it.to < it.from);
+        let minimum = match settings {
+            Ok(settings) => {
+                settings.minimum(resource, &configured.before(rightsized)).map(|it| it.value())
+            }
+            Err(_) => Some(own),
+        };
+        let observed = Observed {
+            resource,
+            at: self.at,
+            managed,
+            sizes: Sizes {
+                has,
+                usable: usable.unwrap_or(has),
+                own,
+                pending: resized.filter(|it| it.pending).map(|it| it.to),
+                cut_at: if is_cut { rightsized.map(|done| done.at) } else { None },
+                minimum,
+            },
+            now,
+            counted_kills: if is_memory { reading.kills } else { 0 },
+            most_used: if is_memory { reading.most_used.map(Mib::as_f64) } else { None },
+            past,
+            guest: resize,
+        };
+        let mut need = observed.judge();
+        let maximum = settings.as_ref().ok().and_then(|it| it.maximum(resource, &configured));
+        need.maximum = maximum.map(|it| it.value());
+        need.grow_to = need.grow_to.map(|size| need.maximum.map_or(size, |max| max.max(size)));
+        let larger =
+            need.size.filter(|size| *size > own && (need.is_starved() || need.grow_to.is_some()));
+        match (settings, larger) {
+            (Ok(settings), Some(size))
+                if !resize.can_grow(resource.amount(size), settings, &configured) =>
+            {
+                need.grow_to = None;
+                need.cannot_grow = true;
+            }
+            (Ok(_), _) => {}
+            (Err(why), _) => {
+                need.minimum = None;
+                need.missing.push(format!(
+                    "no smaller size is recommended, because its minimum is unknown: {why}"
+                ));
+            }
+        }
+        need
     }
 
     /// The settings that `guest` has or would have after an opt-in, with the limits of `manage` and of users.
@@ -279,7 +319,7 @@ fn without_advice(need: ResourceNeed) -> ResourceNeed {
         now: need.now,
         peak: need.peak,
         size: need.size.and(need.has),
-        days_of_data: need.days_of_data,
+        peak_source: need.peak_source,
         days: need.days,
         full_hours: need.full_hours,
         from: need.from,

@@ -26,7 +26,7 @@ fn cells(guest: &GuestNeed) -> Vec<String> {
         cells.push(need.verdict.to_string());
         cells.extend([need.has, need.peak, need.size].map(or_empty));
         cells.extend([
-            or_empty(need.days_of_data),
+            or_empty(need.peak_source),
             need.days.to_string(),
             need.provisional.to_string(),
         ]);

@@ -58,7 +58,7 @@ fn to_ask<'a>(
     asked
 }
 
-/// Adds the needs that are `known` from the last visits to the `readings` of the `allowed` VMs.
+/// Adds the needs that are `known` from the last calls to the `readings` of the `allowed` VMs.
 pub(crate) fn add_known_needs(
     known: &BTreeMap<VmId, Mib>,
     allowed: &BTreeSet<VmId>,
@@ -79,13 +79,13 @@ pub(crate) async fn add_needs(
 ) -> BTreeMap<VmId, Mib> {
     let mut asked = to_ask(allowed, readings);
     for group in asked.chunks_mut(AT_A_TIME) {
-        let mut visits = JoinSet::new();
+        let mut calls = JoinSet::new();
         for (index, reading) in group.iter().enumerate() {
             let agents = agents.clone();
             let vm = reading.guest.id;
-            visits.spawn(async move { (index, agents.memory_need(vm).await) });
+            calls.spawn(async move { (index, agents.memory_need(vm).await) });
         }
-        while let Some(ended) = visits.join_next().await {
+        while let Some(ended) = calls.join_next().await {
             if let Ok((index, need)) = ended {
                 group[index].memory_need = need.map_err(|why| why.to_string());
             }

@@ -11,7 +11,7 @@ use super::past::Past;
 use super::resize::Resize;
 use vm_autoscale_history::{DailyPeak, NeedSpan};
 use vm_autoscale_model::report::{
-    DaysOfData, EarlierPeak, HISTORY_FOR_LESS, NoAdvice, PressureEvent, PressureKind, ResourceNeed,
+    EarlierPeak, HISTORY_FOR_LESS, NoAdvice, PeakSource, PressureEvent, PressureKind, ResourceNeed,
     SizeVerdict, is_full,
 };
 use vm_autoscale_model::{GuestKind, Mib, Moment, Resource, is_worth_a_cut, least_after_one_cut};
@@ -124,7 +124,7 @@ impl Observed<'_> {
             size: Some(size),
             least: Some(floors.least),
             minimum: self.sizes.minimum.filter(|minimum| *minimum > floors.by_pressure_events),
-            days_of_data: Some(if length.is_zero() { DaysOfData::Now } else { self.past.source }),
+            peak_source: Some(if length.is_zero() { PeakSource::Now } else { self.past.source }),
             days: rounded(length.div_duration_f64(DAY)),
             provisional: !wait.is_zero(),
             holds_from: (!wait.is_zero()).then(|| self.at + wait),
@@ -348,9 +348,9 @@ impl Observed<'_> {
         let Sizes { own, cut_at, .. } = self.sizes;
         let is_after_cut =
             |span: &NeedSpan| cut_at.is_none_or(|at| span.from >= at && span.has <= own * 1.02);
-        let days_of_data = self.past.time_with(is_after_cut);
+        let measured = self.past.time_with(is_after_cut);
         let since_kills = self.kills().map(|kill| self.at.since(kill.last));
-        HISTORY_FOR_LESS.saturating_sub(since_kills.fold(days_of_data, Duration::min))
+        HISTORY_FOR_LESS.saturating_sub(since_kills.fold(measured, Duration::min))
     }
 
     fn is_starved(&self) -> bool {

@@ -40,7 +40,7 @@ pub async fn this_node(
     if readings.iter().any(|reading| reading.power == Power::Running) {
         sleep(PRESENT).await;
         let first = std::mem::replace(&mut readings, survey.read(layout, guests).await);
-        // On a busy node, a monitor can miss one of the two visits.
+        // On a busy node, a monitor can miss one of the two exchanges.
         for failed in readings.iter_mut().filter(|it| it.memory_need.is_err()) {
             let same = first.iter().find(|it| it.guest.id == failed.guest.id);
             if let Some(known) = same.filter(|it| it.memory_need.is_ok()) {

@@ -10,8 +10,7 @@ use vm_autoscale_model::report::Rightsized;
 use vm_autoscale_model::{ConfiguredOptions, Mib, Moment, NodeName, UserSettings, VmId};
 use vm_autoscale_options::StartNode;
 use vm_autoscale_options::ladder::DimmLimits;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{Datacenter, nodes, rrd};
+use vm_autoscale_pve::{Datacenter, hardware, nodes, rrd};
 
 /// A value that cannot be read is `None` or empty.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use minijinja::{Environment, Error, Value, context};
 
 use super::words;
 use vm_autoscale_model::Resource;
-use vm_autoscale_model::report::{DaysOfData, GuestNeed, NeedReport, ResourceNeed};
+use vm_autoscale_model::report::{GuestNeed, NeedReport, PeakSource, ResourceNeed};
 
 /// The height of a chart in its own units. Each value is one unit wide.
 const HEIGHT: f64 = 100.0;
@@ -57,7 +57,7 @@ fn resource(resource: Resource, need: &ResourceNeed) -> Value {
     let top =
         [need.has, need.peak, need.size].into_iter().flatten().fold(f64::MIN_POSITIVE, f64::max);
     let y = |value: f64| format!("{:.1}", HEIGHT * (1.0 - value / top));
-    let is_now = need.days_of_data == Some(DaysOfData::Now);
+    let is_now = need.peak_source == Some(PeakSource::Now);
     // A single reading is one bar at the right edge.
     let values =
         if is_now { [vec![None; 19], vec![need.peak]].concat() } else { need.chart.clone() };

@@ -10,7 +10,7 @@ use std::time::Duration;
 use vm_autoscale_history::{DailyPeak, FILE, Guest, HistoryError, NeedSpan, Reader};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::report::{DaysOfData, PressureEvent, PressureKind};
+use vm_autoscale_model::report::{PeakSource, PressureEvent, PressureKind};
 use vm_autoscale_model::{Cores, GuestKind, Moment, NodeName, Power, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_options::VmConfig;
@@ -25,7 +25,7 @@ const LONGEST_REBOOT: Duration = Duration::from_secs(3600);
 /// The past of one resource.
 #[derive(Debug, Clone)]
 pub(crate) struct Past {
-    pub(crate) source: DaysOfData,
+    pub(crate) source: PeakSource,
     /// Oldest first.
     pub(crate) spans: Vec<NeedSpan>,
     /// The peaks before the spans, oldest first. An OOM kill is a peak at the size of that time.
@@ -72,7 +72,7 @@ impl Tenure {
 impl Past {
     pub(crate) fn of_samples(spans: Vec<NeedSpan>) -> Self {
         Self {
-            source: DaysOfData::Samples,
+            source: PeakSource::Samples,
             spans,
             earlier: Vec::new(),
             pressure_events: Vec::new(),
@@ -111,7 +111,7 @@ impl Past {
         });
         let recorded = Self::of_samples(spans.collect());
         if recorded.length() > self.length().div_f64(ENOUGH_SAMPLES) {
-            self.source = DaysOfData::Records;
+            self.source = PeakSource::Records;
             self.spans = recorded.spans;
         }
     }

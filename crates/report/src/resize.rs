@@ -5,9 +5,10 @@ use vm_autoscale_model::{
     Amount, ConfiguredOptions, Cores, CpuMethod, GuestKind, MemoryMethod, Mib, VmId, VmSettings,
     sufficient_size,
 };
-use vm_autoscale_options::TargetSize;
 use vm_autoscale_options::advice::growth_range;
-use vm_autoscale_options::{Hotplug, Hugepages, Ladder, Methods, StartNodes, VmConfig, advice_for};
+use vm_autoscale_options::{
+    Hotplug, Hugepages, Ladder, Methods, StartNodes, TargetSize, VmConfig, advice_for,
+};
 
 /// A guest on its node.
 pub(crate) struct Resize<'a> {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::guest_agents::{add_known_needs, add_needs, is_sampled};
 use super::past::identity;
-use super::verdicts::Verdicts;
+use super::verdicts::SizeVerdicts;
 use vm_autoscale_history::{Recorder, Sample};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
@@ -20,8 +20,8 @@ use vm_autoscale_pve::guest_agent::GuestAgents;
 const SURVEY_EVERY_MS: i64 = 10_000;
 /// The shortest time between two surveys, over which the CPU usage is measured.
 const SHORTEST: Duration = Duration::from_secs(2);
-/// The guest agents are asked in one of this many surveys, because each visit leaves lines in the guest's log. The number
-/// does not divide a minute, so the visits meet each part of it in turn.
+/// The guest agents are asked in one of this many surveys, because each call leaves lines in the guest's log. The number
+/// does not divide a minute, so the calls meet each part of it in turn.
 const GUEST_AGENTS_EVERY: u64 = 7;
 
 /// Samples in parallel to the ticks. It starts no process.
@@ -30,7 +30,7 @@ pub struct Sampler {
     layout: Layout,
     /// `None` before the first survey.
     guest_agents: Option<GuestAgents>,
-    /// The memory needs that the guest agents gave at their last visit.
+    /// The memory needs that the guest agents gave at their last call.
     by_guest_agents: BTreeMap<VmId, Mib>,
     /// The number of surveys that have begun.
     surveys: u64,
@@ -41,7 +41,7 @@ pub struct Sampler {
     surveying: Job<(Survey, Vec<GuestReading>, BTreeMap<VmId, Mib>)>,
     /// `history.all_guests` at the last tick.
     all_guests: bool,
-    verdicts: Verdicts,
+    verdicts: SizeVerdicts,
 }
 
 impl Sampler {
@@ -55,7 +55,7 @@ impl Sampler {
             survey: None,
             surveying: Job::default(),
             all_guests: true,
-            verdicts: Verdicts::default(),
+            verdicts: SizeVerdicts::default(),
         }
     }
 
@@ -96,7 +96,7 @@ impl Sampler {
     ) {
         let all_guests = settings.history.all_guests;
         if std::mem::replace(&mut self.all_guests, all_guests) != all_guests {
-            self.verdicts = Verdicts::default();
+            self.verdicts = SizeVerdicts::default();
         }
         self.verdicts.follow_settings(settings);
         let is_unmanaged = |guest: &LocalGuest| !snapshot.vms.contains_key(&guest.id);
@@ -124,7 +124,7 @@ impl Sampler {
         if is_due && self.surveying.is_idle() {
             self.last = Some((slot, Instant::now()));
             // The first survey gives no samples.
-            let visits = self.surveys % GUEST_AGENTS_EVERY == 1;
+            let calls = self.surveys % GUEST_AGENTS_EVERY == 1;
             self.surveys += 1;
             let guests = observer.local_guests().filter(is_surveyed).collect();
             let allowed = observer.local_guests().filter(by_guest_agent);
@@ -138,7 +138,7 @@ impl Sampler {
             let layout = self.layout.clone();
             self.surveying.start(async move {
                 let mut readings = survey.read(&layout, guests).await;
-                if visits {
+                if calls {
                     known = add_needs(&agents, &allowed, &mut readings).await;
                 } else {
                     add_known_needs(&known, &allowed, &mut readings);

@@ -1,4 +1,4 @@
-//! Verdicts, sizes and commands for guests with a given past.
+//! SizeVerdicts, sizes and commands for guests with a given past.
 
 mod floors;
 mod pressure_events;
@@ -10,12 +10,12 @@ use std::time::Duration;
 use super::assess::Assessor;
 use super::node::NodeFacts;
 use super::past::Past;
-use super::verdicts::Verdicts;
+use super::verdicts::SizeVerdicts;
 use vm_autoscale_history::{DailyPeak, NeedSpan};
 use vm_autoscale_model::failover::{MoreGuests, NodeMemory};
 use vm_autoscale_model::report::SizeVerdict::{Fits, Idle, Oversized, Starved, Unknown};
 use vm_autoscale_model::report::{
-    DaysOfData, GuestNeed, NeedReport, NoAdvice, PressureEvent, Rightsized,
+    GuestNeed, NeedReport, NoAdvice, PeakSource, PressureEvent, Rightsized,
 };
 use vm_autoscale_model::{ConfiguredOptions, Cores, Mib, Moment, Power, Settings};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
@@ -180,7 +180,7 @@ fn one_reading_gives_an_estimate_and_no_smaller_fixed_size() {
     let case = Case { cpu: Vec::new(), memory: Vec::new(), ..case(PLAIN, 0.01, 1000) };
     let guest = case.assess();
     assert_eq!((guest.verdict, guest.cpu.size), (Oversized, Some(4.0)));
-    assert!(guest.memory.provisional && guest.memory.days_of_data == Some(DaysOfData::Now));
+    assert!(guest.memory.provisional && guest.memory.peak_source == Some(PeakSource::Now));
     assert_eq!(case.commands(), ["manage 101"]);
 }
 
@@ -362,7 +362,7 @@ fn the_recommended_size_follows_the_peak_and_not_what_the_guest_has_now() {
 
 #[test]
 fn a_new_recommended_size_outdates_the_reports_that_the_page_has() {
-    let mut verdicts = Verdicts::default();
+    let mut verdicts = SizeVerdicts::default();
     for (index, peak, changed) in [(0, 4200, 0), (1, 4210, 0), (2, 5300, 2)] {
         let guest = after_a_rise("ostype: l26\n", peak, 8192, 2400);
         let here = [guest.vmid].into();

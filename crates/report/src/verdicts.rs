@@ -43,7 +43,7 @@ impl Basis {
 
 /// The verdicts about the guests of this node.
 #[derive(Debug, Default)]
-pub(crate) struct Verdicts {
+pub(crate) struct SizeVerdicts {
     report: Option<Arc<NeedReport>>,
     /// Whether `report` has all guests. Before, it has those that were under pressure.
     is_complete: bool,
@@ -63,7 +63,7 @@ pub(crate) struct Verdicts {
     assessing: Job<(NeedReport, bool)>,
 }
 
-impl Verdicts {
+impl SizeVerdicts {
     /// The report, once it has all guests.
     pub(crate) fn whole(&self) -> Option<Arc<NeedReport>> {
         if self.is_complete { self.report.clone() } else { None }

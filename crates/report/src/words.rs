@@ -3,12 +3,11 @@
 use strum::VariantArray;
 
 use super::judge::{IDLE_CORES, TIGHT};
-use vm_autoscale_model::counted;
 use vm_autoscale_model::report::{
-    DaysOfData, GuestNeed, NeedReport, NoAdvice, PressureEvent, PressureKind, ResourceNeed,
+    GuestNeed, NeedReport, NoAdvice, PeakSource, PressureEvent, PressureKind, ResourceNeed,
     SizeVerdict,
 };
-use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Resource};
+use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Resource, counted};
 use vm_autoscale_present::FREE_MEMORY_ON_NODE;
 
 /// The most starved guests that the summary names.
@@ -157,11 +156,7 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
     let mut lines = Vec::new();
     match (need.has, need.peak, need.size) {
         (Some(has), Some(peak), Some(size)) => {
-            lines.push(format!(
-                "has {}; {}",
-                amount(has),
-                peak_and_days_of_data(resource, peak, need)
-            ));
+            lines.push(format!("has {}; {}", amount(has), peak_and_days(resource, peak, need)));
             if need.full_hours > 0.0 {
                 lines.push(format!("used nearly all of it for {}", time(need.full_hours / 24.0)));
             }
@@ -296,17 +291,17 @@ pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
     })
 }
 
-fn peak_and_days_of_data(resource: Resource, peak: f64, need: &ResourceNeed) -> String {
+fn peak_and_days(resource: Resource, peak: f64, need: &ResourceNeed) -> String {
     let peak = resource.amount(peak);
     let time = time(need.days);
     let cache = if resource == Resource::Memory { " without page cache" } else { "" };
     if let Some(earlier) = need.earlier_peak {
         return format!("peak {peak}{cache} on {}", day(earlier.at));
     }
-    match need.days_of_data {
-        Some(DaysOfData::Records) => format!("peak {peak} in {time} of Proxmox VE's records"),
-        Some(DaysOfData::Samples) => format!("peak {peak}{cache} in {time} of samples"),
-        Some(DaysOfData::Now) | None => format!("needs {peak}{cache} now"),
+    match need.peak_source {
+        Some(PeakSource::Records) => format!("peak {peak} in {time} of Proxmox VE's records"),
+        Some(PeakSource::Samples) => format!("peak {peak}{cache} in {time} of samples"),
+        Some(PeakSource::Now) | None => format!("needs {peak}{cache} now"),
     }
 }
 

@@ -38,7 +38,7 @@ impl Visitor {
 }
 
 /// One connection. It counts until this value is dropped.
-pub(super) struct Visit {
+pub(super) struct Admission {
     visitors: Arc<Visitors>,
     from: IpAddr,
 }
@@ -46,7 +46,7 @@ pub(super) struct Visit {
 impl Visitors {
     /// Registers a connection; `None` if there are too many. A proxy (`is_proxy`) has no limit per address, because it
     /// forwards the requests of many users.
-    pub(super) fn enter(self: &Arc<Self>, from: IpAddr, is_proxy: bool) -> Option<Visit> {
+    pub(super) fn enter(self: &Arc<Self>, from: IpAddr, is_proxy: bool) -> Option<Admission> {
         let from = group(from);
         let now = Instant::now();
         let mut all = self.all();
@@ -61,7 +61,7 @@ impl Visitors {
             return None;
         }
         one.connections += 1;
-        Some(Visit { visitors: Arc::clone(self), from })
+        Some(Admission { visitors: Arc::clone(self), from })
     }
 
     /// Whether `from` may send another request with the cost `cost`.
@@ -88,7 +88,7 @@ fn entry(all: &mut HashMap<IpAddr, Visitor>, from: IpAddr, now: Instant) -> &mut
     all.entry(from).or_insert(Visitor { connections: 0, remaining_requests: BURST, at: now })
 }
 
-impl Drop for Visit {
+impl Drop for Admission {
     fn drop(&mut self) {
         if let Some(one) = self.visitors.all().get_mut(&self.from) {
             one.connections -= 1;
@@ -119,14 +119,14 @@ mod tests {
     fn one_address_cannot_take_every_connection() {
         let visitors = Arc::new(Visitors::default());
         let enter = |from: &str| visitors.enter(address(from), false);
-        let mut visits: Vec<Visit> =
+        let mut visits: Vec<Admission> =
             (0..CONNECTIONS_PER_CLIENT).filter_map(|_| enter("192.0.2.1")).collect();
         assert_eq!(visits.len(), CONNECTIONS_PER_CLIENT);
         assert!(enter("192.0.2.1").is_none());
         assert!(enter("192.0.2.2").is_some());
         visits.pop();
         assert!(enter("192.0.2.1").is_some(), "a place is free again");
-        let of_customer: Vec<Visit> =
+        let of_customer: Vec<Admission> =
             (0..50).filter_map(|i| enter(&format!("2001:db8::{i}"))).collect();
         assert_eq!(of_customer.len(), CONNECTIONS_PER_CLIENT, "addresses of one network");
         let through_proxy = (0..50).filter_map(|_| visitors.enter(address("192.0.2.9"), true));

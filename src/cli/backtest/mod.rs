@@ -5,10 +5,9 @@ mod trace_options;
 use std::path::{Path, PathBuf};
 
 use super::output::OutputFormat;
-use super::progress;
 use super::selection::Selection;
 use super::table::{terminal_width, wrapped};
-use super::{CommandResult, Failure, block_on, print_stderr, show};
+use super::{CommandResult, Failure, block_on, print_stderr, progress, show};
 use vm_autoscale_backtest::report::{BacktestReport, page, text};
 use vm_autoscale_backtest::run;
 use vm_autoscale_backtest::sources::{self, MethodOverrides, Sources, printable_name};

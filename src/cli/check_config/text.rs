@@ -10,8 +10,7 @@ use crate::diagnose::TaggedGuest;
 use vm_autoscale_config::{
     self as config, Effective, EffectiveWindow, Fault, LoadError, Origin, Source, ValidConfig,
 };
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Moment, Zone};
+use vm_autoscale_model::{Moment, Zone, counted};
 use vm_autoscale_notify as notify;
 
 /// The maximum width of a column.

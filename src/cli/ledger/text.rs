@@ -2,8 +2,7 @@
 
 use crate::cli::table::{Cell, Table, terminal_width, wrapped};
 use vm_autoscale_history::{CustomerKey, Ledger, Total};
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Command, Event, EventKind};
+use vm_autoscale_model::{Command, Event, EventKind, span};
 
 /// The heading, the customers or the lines, and the notes.
 pub(super) fn bill(ledger: &Ledger, by: Option<CustomerKey>, by_day: bool) -> String {

@@ -8,8 +8,7 @@ use crate::cli::table::{Table, terminal_width};
 use crate::cli::words::{number, ranges};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_api::text::prepared::{self, additions, gain, remarks, waits};
-use vm_autoscale_model::{Amount, Span, Start, VmId};
-use vm_autoscale_model::{counted, how_to_begin};
+use vm_autoscale_model::{Amount, Span, Start, VmId, counted, how_to_begin};
 use vm_autoscale_present::power_cycle_due;
 
 pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {

@@ -8,7 +8,7 @@ use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::text::released::add_undo;
 use vm_autoscale_api::{Prepared, Released};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::VmId;
+use vm_autoscale_model::{VmId, order};
 
 /// Undoes the preparation of the `released` VM, and adds the result.
 pub(super) fn undo(released: &mut Released, offline: Option<&NodeLock>, layout: &Layout) {
@@ -25,7 +25,7 @@ fn run(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<Prepared
             layout,
             Method::POST,
             &format!("guests/qemu/{vm}/prepare"),
-            json!({ "undo": true }),
+            json!(order::Prepare { undo: true, ..Default::default() }),
         ),
     }
 }

@@ -235,7 +235,7 @@ fn sizes(guest: &GuestNeed, resource: Resource) -> Vec<String> {
 
 /// The whole days of data for the resource that has fewer; empty once both have a week.
 fn days(guest: &GuestNeed) -> String {
-    let needs = [&guest.cpu, &guest.memory].into_iter().filter(|need| need.days_of_data.is_some());
+    let needs = [&guest.cpu, &guest.memory].into_iter().filter(|need| need.peak_source.is_some());
     match needs.map(|need| need.days).reduce(f64::min) {
         Some(..1.0) => "<1".to_owned(),
         Some(days @ ..7.0) => days.floor().to_string(),
@@ -246,7 +246,7 @@ fn days(guest: &GuestNeed) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use vm_autoscale_model::report::{DaysOfData, Resized, Rightsized};
+    use vm_autoscale_model::report::{PeakSource, Resized, Rightsized};
     use vm_autoscale_model::{GuestKind, Moment};
 
     use super::*;
@@ -259,7 +259,7 @@ mod tests {
             peak: Some(peak),
             size: Some(size),
             days,
-            days_of_data: Some(DaysOfData::Samples),
+            peak_source: Some(PeakSource::Samples),
             ..ResourceNeed::default()
         };
         let guest = json!({

@@ -4,9 +4,8 @@ use super::{Args, RightsizedGuest, RightsizedGuests, gains_nothing};
 use crate::cli::table::{Table, terminal_width};
 use crate::cli::words::number;
 use vm_autoscale_api::text::sizes;
-use vm_autoscale_model::counted;
 use vm_autoscale_model::report::{GuestNeed, Resized};
-use vm_autoscale_model::{GuestKind, Mib, Resource};
+use vm_autoscale_model::{GuestKind, Mib, Resource, counted};
 use vm_autoscale_present::power_cycle_due;
 use vm_autoscale_report::words;
 

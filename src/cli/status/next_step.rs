@@ -1,8 +1,7 @@
 //! The column NEXT STEP: what the agent does next with a guest, or what prevents it.
 
 use crate::cli::words::{self, Tone};
-use vm_autoscale_model::span;
-use vm_autoscale_model::{Amount, Moment, Problem, Reason, Resource, ScalingRange};
+use vm_autoscale_model::{Amount, Moment, Problem, Reason, Resource, ScalingRange, span};
 use vm_autoscale_record::{ResourceState, State, VmState};
 
 /// The next step of `vm` in a few words, the more urgent resource first.

@@ -11,8 +11,7 @@ use super::{Page, Top};
 use crate::cli::table::{cut, wrapped};
 use crate::cli::words::{self, Tone};
 use crate::cli::{explain, status};
-use vm_autoscale_model::Moment;
-use vm_autoscale_model::{counted, span};
+use vm_autoscale_model::{Moment, counted, span};
 use vm_autoscale_record::{ResourceState, VmState};
 
 /// The lines of one VM: CPU and memory.

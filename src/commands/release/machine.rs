@@ -29,7 +29,7 @@ use vm_autoscale_api::{
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_model::{
     Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Moment, NodeName, Stored,
-    VmId, sanitize,
+    VmId, order, sanitize,
 };
 use vm_autoscale_plans::MemoryWait;
 use vm_autoscale_present::detail;
@@ -517,7 +517,12 @@ impl<C> Transition<'_, C> {
         }
         let vmid = self.at.vm;
         let sent = Ok(CommandResult::ReleaseRequested(ReleaseRequested { vmid, node }));
-        let record = command_record(id, by, Command::OrderRelease { vmid, force }, &sent);
+        let record = command_record(
+            id,
+            by,
+            Command::OrderRelease(order::RemoteRelease { vmid, force }),
+            &sent,
+        );
         self.effects.push(Effect::Record(record));
     }
 
@@ -544,7 +549,11 @@ impl<C> Transition<'_, C> {
     fn answer_request(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {
         let vmid = self.at.vm;
         let force = self.is_forced;
-        self.answer(sender, Command::Release { vmid, force, undo_prepare: false }, result);
+        self.answer(
+            sender,
+            Command::Release { vmid, order: order::Release { force, undo_prepare: false } },
+            result,
+        );
     }
 
     fn answer_cancel(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {

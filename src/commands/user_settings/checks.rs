@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::CONFIG_FILE;
 use vm_autoscale_model::{
-    Allow, AllowedLimits, Amount, Cores, GuestKind, LONGEST_HINT, Mib, Moment, NodeName, Reason,
-    RequestedLimits, Resource, Span, VmId,
+    Allow, AllowedLimits, Amount, CONFIG_FILE, Cores, GuestKind, LONGEST_HINT, Mib, Moment,
+    NodeName, Reason, RequestedLimits, Resource, Span, VmId,
 };
 use vm_autoscale_pve::VmList;
 use vm_autoscale_record::{State, VmState};

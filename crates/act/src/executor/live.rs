@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Executor, ExecutorUpdate, read_until_target};
 use crate::actuator::Actuator;
 use crate::blocking::blocking;
-use crate::floors::NewestTarget;
+use crate::floors::{Floor, NewestTarget};
 use crate::guest::{GuestReaction, POLL_INTERVAL};
 use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::{CommandResult, judge};
@@ -99,32 +99,7 @@ impl Executor {
         let set = async {
             let config = self.check_live(change, live).await?;
             if change.grows() {
-                // A balloon that inflates after a boot can still be above its higher target.
-                let is_above = match live.moving_at {
-                    Some(size) if size > live.size => self.lower(live, size).await.is_ok(),
-                    _ => false,
-                };
-                if !is_above {
-                    self.raise(actuator, live, config.as_ref()).await?;
-                }
-                if change.method != Method::VirtioMem {
-                    return Ok(read_until_target(actuator, change).await);
-                }
-                // The plug follows as soon as the balloon is empty.
-                let plug = async {
-                    loop {
-                        sleep(POLL_INTERVAL).await;
-                        let newest = floor.target.lock().await;
-                        if newest.raised >= live.size {
-                            // If this fails, the read-back reports it.
-                            let _ = actuator.raise(live.vm, newest.raised, None).await;
-                        }
-                    }
-                };
-                return tokio::select! {
-                    settled = read_until_target(actuator, change) => Ok(settled),
-                    never = plug => never,
-                };
+                return self.grow_live(actuator, change, live, config.as_ref(), &floor).await;
             }
             // A guest that has deflated its balloon since the decision needs that memory.
             let deflates =
@@ -194,6 +169,43 @@ impl Executor {
             _ => outcome,
         };
         (outcome, read_back)
+    }
+
+    /// Raises the size, and waits for it. Returns the last reading, and whether it still moves.
+    async fn grow_live(
+        &self,
+        actuator: &impl Actuator,
+        change: &Change,
+        live: LiveSize,
+        config: Option<&VmConfig>,
+        floor: &Floor,
+    ) -> Result<(Reading<Amount>, bool), OutcomeCause> {
+        // A balloon that inflates after a boot can still be above its higher target.
+        let is_above = match live.moving_at {
+            Some(size) if size > live.size => self.lower(live, size).await.is_ok(),
+            _ => false,
+        };
+        if !is_above {
+            self.raise(actuator, live, config).await?;
+        }
+        if change.method != Method::VirtioMem {
+            return Ok(read_until_target(actuator, change).await);
+        }
+        // The plug follows as soon as the balloon is empty.
+        let plug = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                let newest = floor.target.lock().await;
+                if newest.raised >= live.size {
+                    // If this fails, the read-back reports it.
+                    let _ = actuator.raise(live.vm, newest.raised, None).await;
+                }
+            }
+        };
+        tokio::select! {
+            settled = read_until_target(actuator, change) => Ok(settled),
+            never = plug => never,
+        }
     }
 
     /// The outcome of a change that the guest of `vm` has not followed. A reboot is no refusal, and a driver that stays silent gets a
@@ -420,29 +432,42 @@ impl Executor {
                         .collect()
                 }
             };
-            let ran = CommandResult::from_set(setter.set(vm, &option).await);
-            // `qm` has set the target too. A higher one has ended the command, and a lower one must be set again.
-            let newest = floor.target.lock().await;
-            if let Some(size) = newest.lowered
-                && let FileUpdate::Size(..) = update
-            {
-                // If this fails, the next decision reclaims the memory again.
-                let _ = self.qemu.lower(vm, size, Mib(u64::MAX)).await;
-            }
-            drop(newest);
-            match ran {
-                CommandResult::Returned if setter.has_options(vm, &option).await? => Ok(()),
-                CommandResult::Returned => Err(OutcomeCause::NoEffect(kind)),
-                CommandResult::Declined(OutcomeCause::Overtaken) => Ok(()),
-                CommandResult::Declined(why)
-                | CommandResult::NothingSet(why)
-                | CommandResult::Failed(why)
-                | CommandResult::Interrupted(why)
-                | CommandResult::Undone(why) => Err(why),
-            }
+            self.set_in_file(vm, kind, update, &option, &floor).await
         };
         let result = slot.hold_during(record).await;
         UpdatedFile { new_baseline, result }
+    }
+
+    /// Sets the `options` of an `update` with `qm`, and reads them back.
+    async fn set_in_file(
+        &self,
+        vm: VmId,
+        kind: GuestKind,
+        update: FileUpdate,
+        options: &[(&'static str, String)],
+        floor: &Floor,
+    ) -> Result<(), OutcomeCause> {
+        let setter = self.setter(kind);
+        let ran = CommandResult::from_set(setter.set(vm, options).await);
+        // `qm` has set the target too. A higher one has ended the command, and a lower one must be set again.
+        let newest = floor.target.lock().await;
+        if let Some(size) = newest.lowered
+            && let FileUpdate::Size(..) = update
+        {
+            // If this fails, the next decision reclaims the memory again.
+            let _ = self.qemu.lower(vm, size, Mib(u64::MAX)).await;
+        }
+        drop(newest);
+        match ran {
+            CommandResult::Returned if setter.has_options(vm, options).await? => Ok(()),
+            CommandResult::Returned => Err(OutcomeCause::NoEffect(kind)),
+            CommandResult::Declined(OutcomeCause::Overtaken) => Ok(()),
+            CommandResult::Declined(why)
+            | CommandResult::NothingSet(why)
+            | CommandResult::Failed(why)
+            | CommandResult::Interrupted(why)
+            | CommandResult::Undone(why) => Err(why),
+        }
     }
 }
 

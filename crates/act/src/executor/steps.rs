@@ -23,7 +23,7 @@ impl Executor {
         &self,
         guest: &Arc<OwnedConfig>,
         step: &Step,
-    ) -> Result<StepResult, String> {
+    ) -> Result<StepResult, OutcomeCause> {
         let kind = guest.config.kind();
         let vm = guest.vm;
         let planned = Arc::clone(guest);
@@ -37,7 +37,10 @@ impl Executor {
             }
             Step::PlugDimms(command) => return self.plug_dimms(guest, command).await,
             Step::Restore(commands) => {
-                result.warnings = self.run_restore_steps(kind, vm, commands).await?;
+                result.warnings = self
+                    .run_restore_steps(kind, vm, commands)
+                    .await
+                    .map_err(RestoreError::cause)?;
                 // A container that needs more than its configured memory keeps it, and there is a warning.
                 let memory = self.config(vm).await?.memory;
                 let was_kept = |size| kind == GuestKind::Lxc && size != memory;
@@ -51,25 +54,12 @@ impl Executor {
                     .warnings
                     .push(ReleaseWarning::Pending(vm, SizeOption::Vcpus.name().to_owned())),
             },
-            Step::RaiseBalloon(size) | Step::LowerBalloon(size) => {
-                let live = LiveSize {
-                    vm,
-                    method: Method::Balloon,
-                    size: *size,
-                    is_lasting: false,
-                    moving_at: None,
-                };
-                let set = match step {
-                    Step::RaiseBalloon(_) => self.raise(&self.qemu, live, None).await,
-                    _ => self.lower(live, Mib(u64::MAX)).await,
-                };
-                // The guest is beyond that size already.
-                if !matches!(set, Err(OutcomeCause::MovedMeanwhile(_))) {
-                    set?;
-                }
-                if matches!(step, Step::LowerBalloon(_)) {
-                    self.await_unplug(vm).await;
-                }
+            Step::RaiseBalloon(size) => {
+                unless_beyond(self.raise(&self.qemu, balloon(vm, *size), None).await)?
+            }
+            Step::LowerBalloon(size) => {
+                unless_beyond(self.lower(balloon(vm, *size), Mib(u64::MAX)).await)?;
+                self.await_unplug(vm).await;
             }
             Step::CheckPending(options) => {
                 let pending = self.pending(vm, options).await?.into_iter();
@@ -89,8 +79,13 @@ impl Executor {
                     return Err(OutcomeCause::Edited.into());
                 }
                 let commands = std::slice::from_ref(command);
-                if let Some(refused) = self.run_restore_steps(kind, vm, commands).await?.pop() {
-                    return Err(format!("{refused}; remove the tag yourself"));
+                if let Some(refused) = self
+                    .run_restore_steps(kind, vm, commands)
+                    .await
+                    .map_err(RestoreError::cause)?
+                    .pop()
+                {
+                    return Err(format!("{refused}; remove the tag yourself").into());
                 }
                 result.commands.push(command.command(kind, vm));
             }
@@ -139,7 +134,7 @@ impl Executor {
         &self,
         guest: &OwnedConfig,
         command: &SetCommand,
-    ) -> Result<StepResult, String> {
+    ) -> Result<StepResult, OutcomeCause> {
         let kind = GuestKind::Qemu;
         let vm = guest.vm;
         let commands = std::slice::from_ref(command);
@@ -147,7 +142,7 @@ impl Executor {
             Ok([]) => OutcomeCause::WaitsForPowerCycle,
             Ok([refused, ..]) => refused.to_string().into(),
             Err(RestoreError::Failed(why)) => why.clone().into(),
-            Err(RestoreError::Blocked(why)) => return Err(why.to_string()),
+            Err(RestoreError::Blocked(why)) => return Err(why.clone()),
         };
         self.check_unedited(vm, Some(guest.configured)).await?;
         let mut result = StepResult::default();
@@ -213,5 +208,17 @@ impl Executor {
             work(&files).map_err(OutcomeCause::from_error)
         })
         .await
+    }
+}
+
+fn balloon(vm: VmId, size: Mib) -> LiveSize {
+    LiveSize { vm, method: Method::Balloon, size, is_lasting: false, moving_at: None }
+}
+
+/// It is no failure if the guest is beyond the size already.
+fn unless_beyond(set: Result<(), OutcomeCause>) -> Result<(), OutcomeCause> {
+    match set {
+        Err(OutcomeCause::MovedMeanwhile(_)) => Ok(()),
+        set => set,
     }
 }

@@ -1,7 +1,5 @@
 //! The routes of the cluster as a whole.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::node::PauseBody;
 use crate::answer::{ApiProblem, ReleaseRequested};
@@ -9,7 +7,7 @@ use crate::call::Call;
 use crate::fields::NoFields;
 use crate::response::ApiResult;
 use crate::route::{Needs, Output, Route};
-use vm_autoscale_model::{Command, PauseScope, VmId};
+use vm_autoscale_model::{Command, PauseScope, order};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -45,14 +43,6 @@ fn resume(_: &Call, _: NoFields) -> Result<Command, ApiProblem> {
     Ok(Command::Resume { scope })
 }
 
-#[derive(Deserialize, JsonSchema)]
-struct ReleaseBody {
-    vmid: VmId,
-    /// Also give back memory that the guest's node does not have.
-    #[serde(default)]
-    force: bool,
-}
-
-fn release(_: &Call, ReleaseBody { vmid, force }: ReleaseBody) -> Result<Command, ApiProblem> {
-    Ok(Command::OrderRelease { vmid, force })
+fn release(_: &Call, order: order::RemoteRelease) -> Result<Command, ApiProblem> {
+    Ok(Command::OrderRelease(order))
 }

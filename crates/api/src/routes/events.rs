@@ -9,11 +9,10 @@ use serde_json::json;
 
 use crate::answer::ApiProblem;
 use crate::call::Call;
-use crate::fields;
 use crate::peers::{Dated, Verbatim};
 use crate::response::{ApiResponse, ApiResult, data};
 use crate::route::{Elsewhere, Needs, Output, Route};
-use crate::{peers, visible};
+use crate::{fields, peers, visible};
 use vm_autoscale_model::{Event, Moment, VmId};
 use vm_autoscale_record::events;
 use vm_autoscale_record::events::Search;

@@ -16,7 +16,9 @@ use crate::peers::{Missing, Verbatim};
 use crate::response::{ApiResult, data, encode};
 use crate::route::{Needs, Output, Route};
 use crate::{fields, peers};
-use vm_autoscale_model::{Command, EventKind, ExpectedChange, NodeName, Reason, Resource, VmId};
+use vm_autoscale_model::{
+    Command, EventKind, NodeName, Reason, VmId, order,
+};
 use vm_autoscale_record::events::VmWithChanges;
 use vm_autoscale_record::{State, VmState, events};
 
@@ -170,15 +172,6 @@ async fn recommendations(call: Call, _: NoFields) -> ApiResult {
     data(&among(&state, visible).flat_map(VmState::recommendations).collect::<Vec<_>>())
 }
 
-#[derive(Deserialize, JsonSchema)]
-struct ApplyBody {
-    /// Only this resource.
-    resource: Option<Resource>,
-    /// The changes that the caller has seen; others are not carried out.
-    #[serde(default)]
-    expect: Vec<ExpectedChange>,
-}
-
-fn apply(call: &Call, ApplyBody { resource, expect }: ApplyBody) -> Result<Command, ApiProblem> {
-    Ok(Command::Apply { vmid: call.vm()?, resource, expect })
+fn apply(call: &Call, order: order::Apply) -> Result<Command, ApiProblem> {
+    Ok(Command::Apply { vmid: call.vm()?, order })
 }

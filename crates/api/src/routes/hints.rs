@@ -10,8 +10,7 @@ use crate::call::Call;
 use crate::fields::NoFields;
 use crate::response::{ApiResult, data};
 use crate::route::{DaemonChecks, Needs, Output, Route};
-use vm_autoscale_model::LONGEST_HINT;
-use vm_autoscale_model::{Actor, Amount, Command, Cores, Mib, Resource, VmId};
+use vm_autoscale_model::{Actor, Amount, Command, Cores, LONGEST_HINT, Mib, Resource, VmId};
 use vm_autoscale_record::VmState;
 
 pub(super) fn routes() -> Vec<Route> {

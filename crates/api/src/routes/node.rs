@@ -11,7 +11,7 @@ use crate::fields::NoFields;
 use crate::response::{ApiResult, encode};
 use crate::route::{Needs, Output, Route};
 use crate::visible;
-use vm_autoscale_model::{Command, Mib, PauseScope, Subject, VmId};
+use vm_autoscale_model::{Command, PauseScope, Subject, order};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -65,15 +65,6 @@ fn resume(_: &Call, _: NoFields) -> Result<Command, ApiProblem> {
     Ok(Command::Resume { scope })
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "RoomBody")]
-struct MakeRoomBody {
-    /// The guest that is to start on this node.
-    vmid: Option<VmId>,
-    /// MiB; without this field, the memory of the guest.
-    memory: Option<Mib>,
-}
-
-fn make_room(_: &Call, MakeRoomBody { vmid, memory }: MakeRoomBody) -> Result<Command, ApiProblem> {
-    Ok(Command::MakeRoom { vmid, memory })
+fn make_room(_: &Call, order: order::MakeRoom) -> Result<Command, ApiProblem> {
+    Ok(Command::MakeRoom(order))
 }

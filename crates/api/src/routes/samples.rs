@@ -10,12 +10,11 @@ use serde_json::Value;
 
 use crate::answer::{ApiProblem, ProblemCode};
 use crate::call::Call;
-use crate::fields;
 use crate::fields::NoFields;
-use crate::peers;
 use crate::peers::{FromAllNodes, Missing};
 use crate::response::{ApiResult, data, unavailable};
 use crate::route::{Elsewhere, Needs, Output, Route};
+use crate::{fields, peers};
 use vm_autoscale_history::{HistoryError, Reader, TrendSamples};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Moment, NodeName, VmId};

@@ -22,16 +22,13 @@ use tokio::net::UnixListener;
 
 use crate::access::{Access, PveDaemon};
 use crate::context::ServerContext;
-use crate::peers;
 use crate::route::{Needs, Route};
 use crate::router::{SocketPeer, router};
 use crate::server::{Sources, StateFeed};
-use crate::{PeerRequest, Peers, Pending};
-use vm_autoscale_history::{FILE, Recorder, Sample};
-use vm_autoscale_history::{Reader, Total};
+use crate::{PeerRequest, Peers, Pending, peers};
+use vm_autoscale_history::{FILE, Reader, Recorder, Sample, Total};
 use vm_autoscale_host::clock;
-use vm_autoscale_model::Zone;
-use vm_autoscale_model::{Mib, Moment, NodeName, VmId};
+use vm_autoscale_model::{Mib, Moment, NodeName, VmId, Zone};
 use vm_autoscale_record::State;
 
 const BEGIN: Moment = Moment::from_millis(29_000_000 * 60_000);

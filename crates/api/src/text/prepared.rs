@@ -1,8 +1,8 @@
 //! The text of `prepare`.
 
-use vm_autoscale_model::VIRTIO_MEM_COSTS;
 use vm_autoscale_model::{
-    Amount, DEFLATION_ARGUMENT, DeflateOnOom, GuestKind, Prepared, Span, Start, VirtioMemChange,
+    Amount, DEFLATION_ARGUMENT, DeflateOnOom, GuestKind, Prepared, Span, Start, VIRTIO_MEM_COSTS,
+    VirtioMemChange,
 };
 use vm_autoscale_present::power_cycle_due;
 

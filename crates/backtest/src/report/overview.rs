@@ -5,8 +5,7 @@
 use super::SizingMethod::{self, Agent, Predecessor, Prepared, Shrinking, Today};
 use super::VmReport;
 use crate::bill::Bill;
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{GuestKind, Resource, sanitize};
+use vm_autoscale_model::{GuestKind, Resource, counted, sanitize};
 
 /// A guest is starved if today's size is too small for this fraction of the time.
 const STARVED: f64 = 0.02;

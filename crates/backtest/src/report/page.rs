@@ -4,8 +4,7 @@ use minijinja::{Environment, Error, Value, context};
 
 use super::plot::plot;
 use super::{BacktestReport, SizingMethod, VmReport, overview};
-use vm_autoscale_model::counted;
-use vm_autoscale_model::{Resource, sanitize};
+use vm_autoscale_model::{Resource, counted, sanitize};
 
 /// The columns of [`overview::ways`].
 const WAY_HEADS: [&str; 6] = [

@@ -22,8 +22,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_options::{StartNode, StartNodes, VmConfig};
 use vm_autoscale_present::unknown_guest;
-use vm_autoscale_pve::hardware;
-use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, RrdPoint, Timeframe, VmList};
+use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, RrdPoint, Timeframe, VmList, hardware};
 
 /// The number of records that are read in parallel. Each read is a Perl process that uses a second of CPU.
 const PARALLEL: usize = 4;

@@ -55,6 +55,18 @@ pub(crate) struct Adjustment {
     pub(crate) is_filled_at_boot: bool,
 }
 
+/// The sizes of an [`Adjustment`] that follow from the guest's need. `floor` is its need plus its margin.
+struct Kept {
+    floor: Size,
+    least: Size,
+    in_use: Size,
+    keeps: Size,
+    with_margin: Size,
+    used: Size,
+    peak_size: Size,
+    configured: Size,
+}
+
 /// The purpose for which a guest takes spare capacity.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum GrowReason {
@@ -69,9 +81,8 @@ pub(crate) enum GrowReason {
 }
 
 impl Evaluation<'_> {
-    /// The adjustment by `method` of a guest that has no change of its own planned. `None` if it can neither shrink nor grow. The
-    /// `need` refers to the method that moves `first`.
-    pub(super) fn adjustment(
+    /// The sizes that the guest keeps, depending on how much the node needs its memory.
+    fn sizes_kept(
         &self,
         vm: &VmView,
         first: &UsableMethod,
@@ -79,13 +90,8 @@ impl Evaluation<'_> {
         range: &Range,
         need: &Need,
         learned: &Learned,
-    ) -> Option<Adjustment> {
-        let settings = self.vm_settings();
+    ) -> Kept {
         let resource = method.method.resource();
-        // A VM above its maximum shrinks anyway.
-        if settings.mode != Mode::Auto || method.shrinks_to(range.top) {
-            return None;
-        }
         let state = learned.state(vm.id, resource);
         // A VM that wants to grow has nothing to spare for others.
         let (enough, for_present) = if need.wanted.size > first.allocation {
@@ -130,6 +136,38 @@ impl Evaluation<'_> {
             _ => keeps,
         };
         let least = least.max(self.protected_size(vm, method, configured, learned));
+        Kept {
+            floor,
+            least,
+            in_use,
+            keeps,
+            with_margin: only_need.min(keeps),
+            used: used.min(keeps),
+            peak_size: stop(need.peak_size.max(enough)),
+            configured,
+        }
+    }
+
+    /// The adjustment by `method` of a guest that has no change of its own planned. `None` if it can neither shrink nor grow. The
+    /// `need` refers to the method that moves `first`.
+    pub(super) fn adjustment(
+        &self,
+        vm: &VmView,
+        first: &UsableMethod,
+        method: &UsableMethod,
+        range: &Range,
+        need: &Need,
+        learned: &Learned,
+    ) -> Option<Adjustment> {
+        let settings = self.vm_settings();
+        let resource = method.method.resource();
+        // A VM above its maximum shrinks anyway.
+        if settings.mode != Mode::Auto || method.shrinks_to(range.top) {
+            return None;
+        }
+        let state = learned.state(vm.id, resource);
+        let kept = self.sizes_kept(vm, first, method, range, need, learned);
+        let Kept { floor, least, keeps, configured, .. } = kept;
         let (can_shrink, shrinks_to) = self.next_step_down(vm, method, least, learned);
         // Taking used memory causes an OOM kill, so it waits until the node runs out. No other guest shrinks in its place meanwhile.
         let shrinks_to = shrinks_to
@@ -183,11 +221,11 @@ impl Evaluation<'_> {
         };
         Some(Adjustment {
             least: if can_shrink { least } else { current },
-            in_use,
+            in_use: kept.in_use,
             keeps,
-            with_margin: only_need.min(keeps),
-            used: used.min(keeps),
-            peak_size: stop(need.peak_size.max(enough)),
+            with_margin: kept.with_margin,
+            used: kept.used,
+            peak_size: kept.peak_size,
             configured,
             pvestatd_size,
             resting_size: resting_size.max(current),
@@ -372,6 +410,11 @@ impl Evaluation<'_> {
 }
 
 impl Adjustment {
+    /// This adjustment, but without a shrink at this tick unless that `is_allowed`.
+    pub(super) fn shrinking_if(self, is_allowed: bool) -> Self {
+        if is_allowed { self } else { Self { shrinks_to: None, ..self } }
+    }
+
     /// The adjustment of a guest that keeps the size `current`.
     fn fixed(vm: &VmView, method: &UsableMethod, current: Size) -> Self {
         Self {
@@ -397,7 +440,7 @@ impl Adjustment {
     }
 
     /// The part of its `occupied` memory that the guest gives up for the growth of another.
-    pub(crate) fn lendable(&self, occupied: Size) -> Size {
+    pub(crate) fn for_growth(&self, occupied: Size) -> Size {
         if !self.can_shrink || self.is_filled_at_boot {
             return Size::ZERO;
         }

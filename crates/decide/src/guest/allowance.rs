@@ -1,26 +1,25 @@
 //! The third stage: what the guest may have, by its limits, its mode and the obstacles of this moment.
 //!
 //! The [`Need`] becomes a stop of one method, and [`super::judge`] permits the [`Step`] there or names the reason against it. The
-//! [`Offer`] says what the guest can give to the node. This stage only reads the learned state, and knows no other guest.
+//! [`Reclaimable`] says what the guest can give to the node. This stage only reads the learned state, and knows no other guest.
 
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Amount, Change, GuestKind, Hold, MemoryOvercommit, Method, Mib, Mode, Moment, Outlook, Reason,
+    Amount, Change, GuestKind, Method, Mib, Mode, Moment, Outlook, Reason,
     Resource, Size, VmId, VmName, VmView,
 };
 
 use super::adjustment::{Adjustment, is_held_below};
 use super::cache_growth::CacheRequest;
-use super::least_size::least_size;
 use super::methods::{Methods, UsableMethod};
 use super::need::Need;
 use super::range::Range;
 use super::surplus::Surplus;
 use super::unplugging::Vcpus;
-use super::{Evaluation, live, measure, watchdog};
+use super::{Evaluation, measure, watchdog};
 use crate::gates::{self};
-use crate::learned::{Learned, ResourceLearned};
+use crate::learned::Learned;
 use crate::readings::is_starting;
 use crate::tuning::TUNING;
 
@@ -78,7 +77,7 @@ pub(crate) struct Allowance {
     pub(crate) misses_own_size: bool,
     pub(crate) scale_up: ScaleUp,
     pub(crate) cache: Option<CacheRequest>,
-    pub(crate) offer: Offer,
+    pub(crate) reclaimable: Reclaimable,
     pub(crate) vcpus: Vcpus,
 }
 
@@ -96,18 +95,18 @@ pub(crate) struct ScaleUp {
     /// Whether the node had no capacity for the VM recently.
     pub(crate) was_refused: bool,
     /// Whether a need above the configured size may get the idle memory of other VMs. False for CPU.
-    pub(crate) may_borrow: bool,
+    pub(crate) may_get_idle_memory: bool,
 }
 
 /// What a guest can give to the node.
 #[derive(Default)]
-pub(crate) struct Offer {
+pub(crate) struct Reclaimable {
     /// The guest shrinks below this size only if the node runs low. `None` if it follows its need, or is not measured.
     pub(crate) resting_size: Option<Size>,
     /// The [`least_size`] of a VM for its present need. `None` if it gives no memory.
     pub(crate) least_size: Option<Mib>,
     /// The memory that the guest occupies, and can give up for the growth of another.
-    pub(crate) lendable: Size,
+    pub(crate) for_growth: Size,
     /// How far the agent may move the guest to balance the node.
     pub(crate) adjustment: Option<Adjustment>,
     /// The same if the node refuses the whole scale-up.
@@ -138,47 +137,24 @@ impl Allowance {
             misses_own_size: false,
             scale_up: ScaleUp::default(),
             cache: None,
-            offer: Offer::default(),
+            reclaimable: Reclaimable::default(),
             vcpus: Vcpus::default(),
         }
     }
+}
 
-    pub(super) fn permit(&mut self, step: Step, reason: Reason) {
-        self.step = Some(step);
-        self.reason = reason;
-    }
-
-    /// Replaces the reason against a step by one that says more.
-    fn explain_rest(
-        &mut self,
-        method: &UsableMethod,
-        range: &Range,
-        need: &Need,
-        state: &ResourceLearned,
-        at_rest: impl FnOnce() -> Option<Reason>,
-    ) {
-        match (&self.reason, need.ends_shortage) {
-            // A policy never wants more than the maximum, so a shortage at the maximum is reported here.
-            (reason, Some(size)) if wants_no_change(reason) && method.allocation >= range.top => {
-                let beyond = size.max(range.top + method.grain().min(range.top));
-                self.wanted = Some(method.amount(size));
-                self.reason = range.reason_to_stay(method, beyond);
-            }
-            // A guest that has stayed idle after its kill is no reason for a higher maximum.
-            (Reason::AtMax { .. } | Reason::AtCeiling { .. }, None)
-                if state.kills.is_some_and(|kills| kills.is_idle()) =>
-            {
-                self.wanted = Some(method.amount(method.allocation));
-                self.reason = Reason::Fits;
-            }
-            (Reason::Fits | Reason::AtMin { .. }, _) => {
-                if let Some(reason) = at_rest() {
-                    self.reason = reason;
-                }
-            }
-            _ => {}
-        }
-    }
+/// The stop that a need asks for, and the methods that it concerns.
+#[derive(Clone, Copy)]
+struct Goal<'a> {
+    vm: &'a VmView,
+    need: &'a Need,
+    /// The method that moves first, the one that moves towards the goal, and that one as this tick's change finds it.
+    first: &'a UsableMethod,
+    present: &'a UsableMethod,
+    method: &'a UsableMethod,
+    range: &'a Range,
+    to: Size,
+    resting_size: Option<Size>,
 }
 
 impl Evaluation<'_> {
@@ -194,7 +170,8 @@ impl Evaluation<'_> {
         }
     }
 
-    pub(super) fn allowance(
+    /// The allowance that follows from the `need` alone.
+    pub(super) fn for_need(
         &self,
         vm: &VmView,
         methods: &Methods,
@@ -203,13 +180,13 @@ impl Evaluation<'_> {
     ) -> Allowance {
         let first = methods.first();
         let resource = first.method.resource();
-        let mut allowed = self.only_limits(vm, methods, Reason::Fits);
-        let min = allowed.min.map_or(Size::ZERO, Size::from);
-        let max = allowed.max.map_or(Size::ZERO, Size::from);
+        let limits = self.only_limits(vm, methods, Reason::Fits);
+        let min = limits.min.map_or(Size::ZERO, Size::from);
+        let max = limits.max.map_or(Size::ZERO, Size::from);
         let resting_size = self.resting_size(vm, first, max);
         // The policy does not take the guest below its resting size.
         let least = resting_size.map(|size| size.min(first.allocation));
-        allowed.outlook = self.outlook(vm, methods, need, min..=max, least, learned);
+        let outlook = self.outlook(vm, methods, need, min..=max, least, learned);
         let least = least.unwrap_or_default();
 
         // The policy knows only the lowest minimum of the schedule, and the present one can need the second method.
@@ -219,123 +196,138 @@ impl Evaluation<'_> {
         let (method, occupied) = self.start_of_change(vm, present, need);
         let range = Range::for_change(&self.limits(vm, &method), &method, methods.reach());
         let to = wanted_stop(vm, &method, &range, need).max(least.min(method.allocation));
-
         let state = learned.state(vm.id, resource);
-        allowed.method = Some(method.method);
-        allowed.wanted = Some(method.amount(need.wanted.size.max(least)));
-        allowed.scale_up = ScaleUp {
-            occupied,
-            was_refused: state.was_refused(self.now),
-            ..below_configured_size(vm, &method, need)
+        let goal =
+            Goal { vm, need, first, present, method: &method, range: &range, to, resting_size };
+        let judged = match self.evaluate_change(vm, &method, &range, to, need, learned) {
+            Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
+                self.permitted(Goal { to, ..goal }, reason, learned)
+            }
+            Ok((to, why)) => self.left_to_admin(Goal { to, ..goal }, why),
+            Err(reason) => self.at_rest(goal, reason, learned),
         };
+
+        let mut unused_growth = self.without_unused_growth(vm, present, &range, need, learned);
+        let (step, reason) =
+            if self.pause_begins() && judged.step.is_none() && unused_growth.is_some() {
+                (unused_growth.take(), Reason::UnusedGrowth)
+            } else {
+                (judged.step, judged.reason)
+            };
+        let can_shrink = judged.reclaimable.adjustment.as_ref().is_some_and(|it| it.can_shrink);
+        let reclaimable_reading = can_shrink.then_some(need.read);
+        let is_idle = self.is_idle_confirmed(vm, resource, reclaimable_reading, learned);
+        let below = below_configured_size(vm, &method, need);
         // The rest of its margin must not cost another guest its job.
-        if self.size_beside_growth(vm, &method, learned).is_some() {
-            allowed.scale_up.needed = Size::ZERO;
+        let is_beside_growth = self.size_beside_growth(vm, &method, learned).is_some();
+        Allowance {
+            method: Some(method.method),
+            wanted: judged.wanted.or(Some(method.amount(need.wanted.size.max(least)))),
+            step,
+            reason,
+            recommended: judged.recommended,
+            outlook,
+            cache: judged.cache,
+            scale_up: ScaleUp {
+                occupied,
+                needed: if is_beside_growth { Size::ZERO } else { below.needed },
+                is_urgent: judged.scale_up.is_urgent,
+                was_refused: state.was_refused(self.now),
+                ..below
+            },
+            reclaimable: Reclaimable {
+                resting_size,
+                adjustment: judged.reclaimable.adjustment.map(|it| it.shrinking_if(is_idle)),
+                without_unused_growth: unused_growth,
+                growth_unused_for: state
+                    .growth_unused_since
+                    .map_or(Duration::ZERO, |at| self.now.since(at)),
+                low_reading: method.shrinks_to(to).then_some(need.read),
+                reclaimable_reading,
+                ..judged.reclaimable
+            },
+            ..limits
         }
-        allowed.offer = Offer {
-            resting_size,
-            without_unused_growth: self.without_unused_growth(vm, present, &range, need, learned),
-            growth_unused_for: state
-                .growth_unused_since
-                .map_or(Duration::ZERO, |at| self.now.since(at)),
-            low_reading: method.shrinks_to(to).then_some(need.read),
-            ..Offer::default()
+    }
+
+    /// The parts of an allowance that follow from a step to the `goal`.
+    fn permitted(&self, goal: Goal<'_>, reason: Reason, learned: &Learned) -> Allowance {
+        let Goal { vm, need, first, present, method, range, to, resting_size } = goal;
+        let mut reclaimable = Reclaimable::default();
+        if method.grows_to(to) {
+            let moves_balloon = method.method.moves_balloon();
+            let is_grown = moves_balloon && present.shrinks_to(present.configured_size(vm));
+            // A grown VM that wants still more must not keep its memory while the node runs out.
+            if is_grown && self.node.is_running_out {
+                reclaimable.adjustment_if_refused =
+                    self.adjustment(vm, first, present, range, need, learned).map(Box::new);
+            }
+            // The change can also return all reclaimed memory, if the node has that to spare.
+            let returns_to = if moves_balloon { resting_size } else { None };
+            let size = returns_to.or(need.from_spare.map(|(size, _)| size));
+            reclaimable.adjustment = size.and_then(|size| {
+                self.adjustment_in_rise(vm, method, to, size.min(range.top), learned)
+            });
+        }
+        let is_urgent =
+            need.under_pressure || matches!(reason.cause(), Reason::OutsideLimits { .. });
+        Allowance {
+            step: Some(Step::new(method.clone(), to)),
+            scale_up: ScaleUp { is_urgent, ..ScaleUp::default() },
+            reclaimable,
+            ..Allowance::nothing(reason)
+        }
+    }
+
+    /// The same if the mode leaves that step to an admin.
+    fn left_to_admin(&self, goal: Goal<'_>, why: Reason) -> Allowance {
+        let to = goal.method.amount(goal.to);
+        let reason = Reason::NotAutomatic { mode: self.vm_settings().mode, to, why: Box::new(why) };
+        let change = Step::new(goal.method.clone(), goal.to).change(
+            goal.vm.id,
+            &goal.vm.name,
+            reason.clone(),
+        );
+        Allowance { recommended: Some(Box::new((to, change))), ..Allowance::nothing(reason) }
+    }
+
+    /// The same if there is a `reason` against the step. It is replaced if another one says more.
+    fn at_rest(&self, goal: Goal<'_>, reason: Reason, learned: &Learned) -> Allowance {
+        let Goal { vm, need, first, present, method, range, to, resting_size } = goal;
+        let resource = method.method.resource();
+        let is_idle_after_kill =
+            learned.state(vm.id, resource).kills.is_some_and(|kills| kills.is_idle());
+        let (wanted, reason) = match (reason, need.ends_shortage) {
+            // A policy never wants more than the maximum, so a shortage at the maximum is reported here.
+            (reason, Some(size)) if wants_no_change(&reason) && method.allocation >= range.top => {
+                let beyond = size.max(range.top + method.grain().min(range.top));
+                (Some(size), range.reason_to_stay(method, beyond))
+            }
+            // A guest that has stayed idle after its kill is no reason for a higher maximum.
+            (Reason::AtMax { .. } | Reason::AtCeiling { .. }, None) if is_idle_after_kill => {
+                (Some(method.allocation), Reason::Fits)
+            }
+            (reason @ (Reason::Fits | Reason::AtMin { .. }), _) => {
+                let kept = resting_size
+                    .and_then(|size| self.reason_at_rest(vm, first, size, need, learned));
+                (None, kept.unwrap_or(reason))
+            }
+            (reason, _) => (None, reason),
         };
-
-        let mode = self.vm_settings().mode;
-        let adjustment = || self.adjustment(vm, first, present, &range, need, learned);
-        match self.evaluate_change(vm, &method, &range, to, need, learned) {
-            Ok((to, reason)) if mode == Mode::Auto => {
-                if method.grows_to(to) {
-                    let moves_balloon = method.method.moves_balloon();
-                    let is_grown = moves_balloon && present.shrinks_to(present.configured_size(vm));
-                    // A grown VM that wants still more must not keep its memory while the node runs out.
-                    if is_grown && self.node.is_running_out {
-                        allowed.offer.adjustment_if_refused = adjustment().map(Box::new);
-                    }
-                    // The change can also return all reclaimed memory, if the node has that to spare.
-                    let returns_to = if moves_balloon { resting_size } else { None };
-                    allowed.offer.adjustment = returns_to.or(from_spare).and_then(|size| {
-                        self.adjustment_in_rise(vm, &method, to, size.min(range.top), learned)
-                    });
-                }
-                let enters_limits = matches!(reason.cause(), Reason::OutsideLimits { .. });
-                allowed.scale_up.is_urgent = need.under_pressure || enters_limits;
-                allowed.permit(Step::new(method, to), reason);
-            }
-            Ok((size, why)) => {
-                let to = method.amount(size);
-                let why = Box::new(why);
-                allowed.reason = Reason::NotAutomatic { mode, to, why };
-                let change =
-                    Step::new(method, size).change(vm.id, &vm.name, allowed.reason.clone());
-                allowed.recommended = Some(Box::new((to, change)));
-            }
-            Err(reason) => {
-                allowed.reason = reason;
-                let at_rest = || self.reason_at_rest(vm, first, resting_size?, need, learned);
-                allowed.explain_rest(&method, &range, need, state, at_rest);
-                allowed.offer.adjustment = adjustment();
-                allowed.offer.surplus = self.surplus(vm, present, &range, need, learned);
-                if resource == Resource::Memory && !method.grows_to(to) {
-                    allowed.cache = self.cache_request(vm, &method, &range, learned);
-                }
-            }
-        }
-
-        if self.pause_begins()
-            && allowed.step.is_none()
-            && let Some(step) = allowed.offer.without_unused_growth.take()
-        {
-            allowed.permit(step, Reason::UnusedGrowth);
-        }
-        self.confirm_idle_reading(vm, resource, need.read, &mut allowed.offer, learned);
-        allowed
-    }
-
-    /// Adds the rules that also apply to a guest without measurements, such as one that boots or is stopped.
-    pub(super) fn with_exceptions(
-        &self,
-        vm: &VmView,
-        resource: Resource,
-        mut allowed: Allowance,
-        learned: &Learned,
-    ) -> Allowance {
-        match resource {
-            Resource::Cpu => {
-                self.allow_for_offline_vcpus(vm, &mut allowed, learned);
-                self.guard_vcpus(vm, &mut allowed, learned);
-            }
-            Resource::Memory => self.grow_at_boot(vm, &mut allowed, learned),
-        }
-        if self.is_memory_of_node(vm, resource) {
-            self.add_lending(vm, &mut allowed);
-        }
-        if let Some(Hold::Release { why }) = &vm.hold
-            && allowed.step.is_none()
-            && allowed.method.is_some()
-        {
-            allowed.reason = Reason::Releasing { why: why.clone() };
-            allowed.offer.adjustment = None;
-        }
-        allowed.misses_own_size = !allowed.reason.fits() && self.misses_own_size(vm, resource);
-        allowed
-    }
-
-    /// Adds whether the guest may get the idle memory of other VMs, and how much of its own it gives.
-    fn add_lending(&self, vm: &VmView, allowed: &mut Allowance) {
-        // DIMMs could not be taken back.
-        allowed.scale_up.may_borrow = self.host.memory_overcommit == MemoryOvercommit::Auto
-            && allowed.method == Some(live::memory_method(vm));
-        if self.has_range
-            && let Some(adjustment) = &allowed.offer.adjustment
-        {
-            let occupied = vm.memory.resident.get().unwrap_or_default();
-            allowed.offer.lendable = adjustment.lendable(occupied.into());
-        }
-        if allowed.method.is_some_and(Method::moves_balloon) && !self.has_opted_out {
-            let need = measure::current_usage(vm, Method::Balloon).to_mib();
-            allowed.offer.least_size = least_size(self.own, &vm.configured_options, need);
+        let may_want_cache = resource == Resource::Memory && !method.grows_to(to);
+        Allowance {
+            wanted: wanted.map(|size| method.amount(size)),
+            cache: if may_want_cache {
+                self.cache_request(vm, method, range, learned)
+            } else {
+                None
+            },
+            reclaimable: Reclaimable {
+                adjustment: self.adjustment(vm, first, present, range, need, learned),
+                surplus: self.surplus(vm, present, range, need, learned),
+                ..Reclaimable::default()
+            },
+            ..Allowance::nothing(reason)
         }
     }
 
@@ -359,6 +351,21 @@ impl Evaluation<'_> {
         let used = present.valid_sizes.stop_at_least(need.amount + margin);
         let occupied = used.min(present.allocation) - present.target();
         (at_target, occupied.max(Size::ZERO))
+    }
+
+    /// Whether consecutive readings, up to this `reading`, have shown that the guest is idle. The node reclaims nothing before.
+    fn is_idle_confirmed(
+        &self,
+        vm: &VmView,
+        resource: Resource,
+        reading: Option<Moment>,
+        learned: &Learned,
+    ) -> bool {
+        let state = learned.state(vm.id, resource);
+        // If the node's buffer is used up, one reading is enough for a VM that is starting, or whose size the agent has already set.
+        let is_one_enough =
+            self.is_buffer_gone(resource) && (state.balloon.is_agents(vm) || is_starting(vm));
+        is_one_enough || state.calm.after(reading).readings >= TUNING.low_readings
     }
 
     /// Explains why a guest keeps its size, if the agent has reclaimed it below `resting_size`, or if only that prevents a shrink.
@@ -387,29 +394,6 @@ impl Evaluation<'_> {
             size: method.amount(method.allocation),
             free: free.map(Amount::Memory),
         })
-    }
-
-    /// Keeps the node from reclaiming until consecutive readings have shown that the guest is idle.
-    fn confirm_idle_reading(
-        &self,
-        vm: &VmView,
-        resource: Resource,
-        read: Moment,
-        offer: &mut Offer,
-        learned: &Learned,
-    ) {
-        let Some(adjustment) = &mut offer.adjustment else {
-            return;
-        };
-        let state = learned.state(vm.id, resource);
-        offer.reclaimable_reading = adjustment.can_shrink.then_some(read);
-        let calm = state.calm.after(offer.reclaimable_reading);
-        // If the node's buffer is used up, one reading is enough for a VM that is starting, or whose size the agent has already set.
-        let is_one_enough =
-            self.is_buffer_gone(resource) && (state.balloon.is_agents(vm) || is_starting(vm));
-        if calm.readings < TUNING.low_readings && !is_one_enough {
-            adjustment.shrinks_to = None;
-        }
     }
 }
 

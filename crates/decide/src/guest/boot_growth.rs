@@ -8,38 +8,30 @@ use vm_autoscale_model::{
 };
 
 use super::Evaluation;
-use super::allowance::{Allowance, Step};
+use super::allowance::Step;
 use super::methods::{UsableMethod, measured_method};
 use super::range::Range;
 use crate::gates;
 use crate::learned::{Learned, boots, size_at_start};
 
 impl Evaluation<'_> {
-    /// Adds that scale-up to what is `allowed` for the memory of `vm`, unless it has a change already.
-    pub(super) fn grow_at_boot(&self, vm: &VmView, allowed: &mut Allowance, learned: &Learned) {
+    /// That scale-up of `vm`, and its reason.
+    pub(super) fn growth_at_boot(&self, vm: &VmView, learned: &Learned) -> Option<(Step, Reason)> {
         let need = learned.state(vm.id, Resource::Memory).recent_need.peak();
-        if need == Mib::ZERO || allowed.step.is_some() {
-            return;
+        if need == Mib::ZERO {
+            return None;
         }
-        let Some(method) = self.method_at_boot(vm, learned) else {
-            return;
-        };
+        let method = self.method_at_boot(vm, learned)?;
         let least = Size::from(need + gates::margin(vm, need));
         let by_policy = Some(self.size_for_need(vm, need.into())).filter(|it| *it < Size::INFINITE);
         let range = Range::within_limits(&self.limits(vm, &method), &method, method.reach);
         let to = method.stop_for(by_policy.unwrap_or(least)).min(range.top);
         // Mere headroom is not worth a change.
         if !method.grows_to(least.min(to)) {
-            return;
+            return None;
         }
-        let Ok(to) = self.grow(vm, &method, to, true, learned) else {
-            return;
-        };
-        allowed.method = Some(Method::VirtioMem);
-        allowed.offer.adjustment_if_refused = allowed.offer.adjustment.take().map(Box::new);
-        allowed.offer.surplus = None;
-        let need = Amount::Memory(need);
-        allowed.permit(Step::new(method, to), Reason::NeededBeforeBoot { need });
+        let to = self.grow(vm, &method, to, true, learned).ok()?;
+        Some((Step::new(method, to), Reason::NeededBeforeBoot { need: Amount::Memory(need) }))
     }
 
     /// The device of a VM that boots, may grow through it, and has had no change of its memory since its start.

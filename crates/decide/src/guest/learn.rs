@@ -9,11 +9,10 @@ use vm_autoscale_model::{
 };
 
 use super::live::memory_method;
-use super::measure;
 use super::methods::{self, Methods, UsableMethod, usable_method};
 use super::page_cache::record_cache_misses;
 use super::range::{Range, as_configured};
-use super::{Evaluation, watchdog};
+use super::{Evaluation, measure, watchdog};
 use crate::gates;
 use crate::learned::{Learned, ResourceLearned, has_ceiling};
 use crate::policy::{Observation, Policy, Want, program};

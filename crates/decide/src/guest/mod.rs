@@ -9,6 +9,7 @@ pub(crate) mod allowance;
 mod boot_growth;
 mod bounds;
 pub(crate) mod cache_growth;
+mod exceptions;
 pub(crate) mod failover_fit;
 pub(crate) mod failover_offer;
 mod judge;
@@ -229,7 +230,7 @@ impl<'a> Evaluation<'a> {
                 Ok(answer) => {
                     let state = learned.state(vm.id, resource);
                     let need = self.need(vm, methods.first(), answer, state);
-                    let allowed = self.allowance(vm, &methods, &need, learned);
+                    let allowed = self.for_need(vm, &methods, &need, learned);
                     (Some(need), allowed)
                 }
                 Err(why) => (None, self.only_limits(vm, &methods, Reason::Unmeasured { why })),
@@ -243,7 +244,7 @@ impl<'a> Evaluation<'a> {
             standing: self.standing(vm, resource),
             measured,
             need,
-            allowed: self.with_exceptions(vm, resource, allowed, learned),
+            allowed: self.allowance(vm, resource, allowed, learned),
         }
     }
 

@@ -11,25 +11,19 @@ use super::methods::{UsableMethod, usable_method};
 use crate::learned::Learned;
 
 impl Evaluation<'_> {
-    /// Changes what is `allowed` for the CPU of a guest that has ignored its last plug.
-    pub(super) fn allow_for_offline_vcpus(
+    /// The step and its reason for a guest that has ignored its last plug. They replace the `usual` ones.
+    pub(super) fn for_offline_vcpus(
         &self,
         vm: &VmView,
-        allowed: &mut Allowance,
+        usual: &Allowance,
         learned: &Learned,
-    ) {
-        let Some(ignored) = learned.state(vm.id, Resource::Cpu).offline_vcpus.ignored else {
-            return;
-        };
-        if allowed.method != Some(Method::Vcpus) {
-            return;
+    ) -> Option<(Option<Step>, Reason)> {
+        let ignored = learned.state(vm.id, Resource::Cpu).offline_vcpus.ignored?;
+        if usual.method != Some(Method::Vcpus) {
+            return None;
         }
-        let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
-            return;
-        };
+        let method = usable_method(vm, Method::Vcpus, self.now, self.oldest).ok()?;
         let reason = Reason::GuestIgnores { plugged: ignored.plugged, running: ignored.running };
-        allowed.vcpus.are_left_offline = true;
-        allowed.offer.adjustment = None;
 
         // The configured vCPUs stay plugged, so that the guest has them after its next boot.
         let configured = method.configured_size(vm);
@@ -40,15 +34,14 @@ impl Evaluation<'_> {
             && self.check_obstacles(vm, &method, false, learned).is_ok();
         if method.position > kept && can_unplug {
             let all = UsableMethod { allocation: method.position, ..method };
-            return allowed.permit(Step::new(all, kept), reason);
+            return Some((Some(Step::new(all, kept)), reason));
         }
-
-        if !ignored.may_retry(self.now) {
-            allowed.step.take_if(|step| step.method.grows_to(step.to));
-        }
-        if allowed.step.is_none() && allowed.recommended.is_none() && vm.running_changes.is_empty()
-        {
-            allowed.reason = reason;
-        }
+        let step = usual
+            .step
+            .clone()
+            .filter(|step| ignored.may_retry(self.now) || !step.method.grows_to(step.to));
+        let is_at_rest =
+            step.is_none() && usual.recommended.is_none() && vm.running_changes.is_empty();
+        Some((step, if is_at_rest { reason } else { usual.reason.clone() }))
     }
 }

@@ -14,10 +14,9 @@ use super::methods::UsableMethod;
 use super::need::Need;
 use super::range::Range;
 use super::{Evaluation, live, watchdog};
-use crate::gates;
 use crate::learned::Learned;
-use crate::policy;
 use crate::tuning::TUNING;
+use crate::{gates, policy};
 
 /// The sizes to which a guest can shrink now, if another guest needs its surplus.
 #[derive(Debug, Clone)]

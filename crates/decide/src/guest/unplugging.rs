@@ -35,6 +35,15 @@ pub(crate) struct Unplugging {
     test: Test,
 }
 
+/// Whether the VM can lose vCPUs. If not, the node must take those that it lacks from another VM.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Shrinks {
+    #[default]
+    Possible,
+    Later,
+    Never,
+}
+
 enum Test {
     Plug(Step),
     UnplugOne,
@@ -43,19 +52,27 @@ enum Test {
 }
 
 impl Evaluation<'_> {
-    /// Adds the [`Unplugging`] to what is `allowed` for the CPU of a guest that has not passed the test.
-    pub(super) fn guard_vcpus(&self, vm: &VmView, allowed: &mut Allowance, learned: &Learned) {
+    /// What is known about the vCPUs of `vm`, with the [`Unplugging`] of a guest that has not passed the test.
+    pub(super) fn guard_vcpus(
+        &self,
+        vm: &VmView,
+        usual: &Allowance,
+        learned: &Learned,
+    ) -> (Vcpus, Shrinks) {
         let known = learned.state(vm.id, Method::Vcpus.resource()).offline_vcpus;
-        allowed.vcpus.are_kept = known.comes_back == Some(false);
-        allowed.vcpus.are_restored = self.would_boot_reduced(vm);
+        let vcpus = Vcpus {
+            are_kept: known.comes_back == Some(false),
+            are_restored: self.would_boot_reduced(vm),
+            ..Vcpus::default()
+        };
         if known.comes_back == Some(true)
             || vm.cpu.is_known_to_online
-            || allowed.method != Some(Method::Vcpus)
+            || usual.method != Some(Method::Vcpus)
         {
-            return;
+            return (vcpus, Shrinks::Possible);
         }
         let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
-            return;
+            return (vcpus, Shrinks::Possible);
         };
         let keeps =
             method.configured_size(vm).min(Cores::whole(self.widest.cpu_max.floor()).into());
@@ -63,7 +80,7 @@ impl Evaluation<'_> {
         let is_reduced = more <= keeps;
         // One more vCPU for a moment is safer than a lost one, so only a maximum of the admin forbids it.
         let most = if self.vm_settings().cpu.max.is_some() {
-            allowed.max.map_or(Size::ZERO, Size::from)
+            usual.max.map_or(Size::ZERO, Size::from)
         } else {
             method.reach
         };
@@ -79,16 +96,13 @@ impl Evaluation<'_> {
             }
             _ => Test::UnplugOne,
         };
-        if matches!(test, Test::Waits(_)) && !method.shrinks_to(keeps) {
-            // The node must take the vCPUs that it lacks from another VM.
-            if let Some(adjustment) = &mut allowed.offer.adjustment {
-                adjustment.shrinks_to = None;
-            }
-            if has_failed && let Some(outlook) = &mut allowed.outlook {
-                outlook.shrink = None;
-            }
-        }
-        allowed.vcpus.unplugging = Some(Box::new(Unplugging { keeps, test }));
+        let shrinks = match test {
+            Test::Waits(_) if method.shrinks_to(keeps) => Shrinks::Possible,
+            Test::Waits(_) if has_failed => Shrinks::Never,
+            Test::Waits(_) => Shrinks::Later,
+            Test::Plug(_) | Test::UnplugOne => Shrinks::Possible,
+        };
+        (Vcpus { unplugging: Some(Box::new(Unplugging { keeps, test })), ..vcpus }, shrinks)
     }
 
     /// Whether the file of a stopped VM has fewer vCPUs than it is to boot with.

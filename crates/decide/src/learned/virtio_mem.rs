@@ -45,8 +45,8 @@ struct Boot {
     total: Option<Mib>,
     /// The fault that the readings suggest, and the time since when.
     suspected: Option<(PlugFault, Moment)>,
-    first_visit: Option<Moment>,
-    visited: Option<Moment>,
+    first_call: Option<Moment>,
+    called: Option<Moment>,
     /// The device at the last reading, and whether the last change of its request has lowered it.
     device: VirtioMem,
     is_lowered: bool,
@@ -156,7 +156,7 @@ impl Plugging {
         let fault = self.fault_for(TUNING.plug_fails_after, now)?;
         // A lock or a pause keeps the guest agent from bringing memory online.
         let was_tried = fault != PlugFault::Offline
-            || self.boot.first_visit.is_some_and(|at| now.since(at) >= TUNING.plug_fails_after);
+            || self.boot.first_call.is_some_and(|at| now.since(at) >= TUNING.plug_fails_after);
         Some(FailedPlug {
             fault,
             is_lasting: was_tried && self.fault_for(TUNING.plug_failure_lasts_from, now).is_some(),
@@ -185,15 +185,15 @@ impl Plugging {
         // The driver also stops when much of its memory is offline.
         let can_help =
             is_offline || fault == Some(PlugFault::Stalled) && device.plugged > Mib::ZERO;
-        let is_visit_due = match boot.visited {
+        let is_call_due = match boot.called {
             Some(at) => can_help && now.since(at) >= pause,
             None => can_help || self.leaves_offline || boot.works,
         };
-        if may_grow && is_visit_due && matches!(vm.lock.as_deref(), None | Some("backup")) {
+        if may_grow && is_call_due && matches!(vm.lock.as_deref(), None | Some("backup")) {
             if !boot.works || can_help {
-                self.boot.first_visit.get_or_insert(now);
+                self.boot.first_call.get_or_insert(now);
             }
-            self.boot.visited = Some(now);
+            self.boot.called = Some(now);
             return Some(VirtioMemStep::BringOnline);
         }
 

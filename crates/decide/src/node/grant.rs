@@ -1,7 +1,7 @@
 //! The fourth stage: what the node grants.
 //!
 //! A [`Grant`] starts as the step that the guest is allowed. The node cuts a scale-up into parts, one for each [`Demand`], and serves
-//! the same part of all guests before the next one. It can then plan a step of its own, within the guest's [`Offer`].
+//! the same part of all guests before the next one. It can then plan a step of its own, within the guest's [`Reclaimable`].
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use vm_autoscale_model::{Change, GrowthLimit, Reason, Size, SmallCache};
 use super::request::{Demand, Portion, Request};
 use crate::guest::Proposal;
 use crate::guest::adjustment::Adjustment;
-use crate::guest::allowance::{Allowance, Offer, Step};
+use crate::guest::allowance::{Allowance, Reclaimable, Step};
 use crate::guest::cache_growth::CacheRequest;
 use crate::guest::measured::Measured;
 use crate::guest::standing::Standing;
@@ -60,8 +60,8 @@ impl Grant {
         &self.proposal.allowed
     }
 
-    pub(crate) fn offer(&self) -> &Offer {
-        &self.proposal.allowed.offer
+    pub(crate) fn reclaimable(&self) -> &Reclaimable {
+        &self.proposal.allowed.reclaimable
     }
 
     /// Whether the policy has run.
@@ -76,9 +76,9 @@ impl Grant {
     /// How far the node may move the guest, after its answer to the scale-up.
     pub(crate) fn adjustment(&self) -> Option<&Adjustment> {
         if self.is_refused_entirely {
-            self.offer().adjustment_if_refused.as_deref()
+            self.reclaimable().adjustment_if_refused.as_deref()
         } else {
-            self.offer().adjustment.as_ref()
+            self.reclaimable().adjustment.as_ref()
         }
     }
 
@@ -163,7 +163,7 @@ impl Grant {
             );
         // After a kill, the guest needs nothing until its program starts again.
         let is_precaution = matches!(cause, Reason::ProgramKilled { .. }) && !self.measured().rises;
-        let borrows = scale_up.may_borrow && !is_precaution && !is_announced;
+        let borrows = scale_up.may_get_idle_memory && !is_precaution && !is_announced;
         let owed = scale_up.owed;
         let needed = scale_up.needed.min(owed);
         let (from, to) = match demand {

@@ -19,7 +19,7 @@ use vm_autoscale_model::{
 
 use super::grant::Grant;
 use super::memory::NodeMemory;
-use super::memory_rule::{capacity_for, kept_by_guests, lendable};
+use super::memory_rule::{capacity_for, for_growth, kept_by_guests};
 use super::request::Demand;
 use crate::tuning::TUNING;
 
@@ -53,14 +53,14 @@ impl Growth {
 /// a guest lacks its configured size, or a stopped VM with pinned memory would. Otherwise it stays for the next job, until the policy takes it.
 pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_short: bool) {
     let is_reduced =
-        |g: &Grant| g.measured().reclaimed > Size::ZERO && g.offer().resting_size.is_some();
+        |g: &Grant| g.measured().reclaimed > Size::ZERO && g.reclaimable().resting_size.is_some();
     let is_missed = grants.iter().any(|g| is_reduced(g))
         || memory.available < memory.to_fill_auto_ballooned()
         || memory.lacks_for_pinned() > Size::ZERO;
     for grant in grants.iter_mut().filter(|g| g.allocation_delta() <= Size::ZERO) {
         let is_due =
-            is_short || is_missed && grant.offer().growth_unused_for >= TUNING.growth_unused;
-        let Some(step) = grant.offer().without_unused_growth.clone() else {
+            is_short || is_missed && grant.reclaimable().growth_unused_for >= TUNING.growth_unused;
+        let Some(step) = grant.reclaimable().without_unused_growth.clone() else {
             continue;
         };
         // A guest at the top of its job has a little more than its headroom, and would grow again.
@@ -82,16 +82,16 @@ pub(crate) fn counts_on(
     let owed = kept_by_guests(grants);
     let mut by_priority = BTreeMap::new();
     // `own` is the memory of the guest that the sums of the node count as available, or as reclaimable.
-    let mut left_for = |priority: u32, may_borrow: bool, own: Size, is_container: bool| {
-        let (lendable, uncommitted) = *by_priority.entry(priority).or_insert_with(|| {
-            (lendable(grants, priority), capacity_for(Demand::Extra, priority, grants, memory).0)
+    let mut left_for = |priority: u32, may_get_idle_memory: bool, own: Size, is_container: bool| {
+        let (for_growth, uncommitted) = *by_priority.entry(priority).or_insert_with(|| {
+            (for_growth(grants, priority), capacity_for(Demand::Extra, priority, grants, memory).0)
         });
         let own = if is_container { own + memory.kept_beside_container() } else { own };
         // The account counts the untouched memory of a VM already.
         let uncommitted =
             if is_container { uncommitted - own } else { uncommitted.max(Size::ZERO) };
-        if may_borrow {
-            uncommitted.max(memory.for_growth(lendable, owed + own))
+        if may_get_idle_memory {
+            uncommitted.max(memory.for_growth(for_growth, owed + own))
         } else {
             uncommitted
         }
@@ -103,10 +103,11 @@ pub(crate) fn counts_on(
         let configured = Size::from(vm.configured_options.most_memory());
         let below_configured = (configured - measured.allocation.get()?.into()).max(Size::ZERO);
         let untouched = if grant.is_growing() { Size::ZERO } else { measured.untouched };
-        let own = untouched + below_configured + grant.offer().lendable - measured.deflatable;
+        let own =
+            untouched + below_configured + grant.reclaimable().for_growth - measured.deflatable;
         let left = left_for(
             standing.priority,
-            grant.allowed().scale_up.may_borrow,
+            grant.allowed().scale_up.may_get_idle_memory,
             own,
             standing.kind == GuestKind::Lxc,
         );
@@ -118,10 +119,15 @@ pub(crate) fn counts_on(
         Some((vm.id, CountsOn::figure(has + left).max(least.to_mib())))
     };
     let managed = grants.iter().filter_map(figure).collect();
-    let may_borrow = host.memory_overcommit == MemoryOvercommit::Auto;
+    let may_get_idle_memory = host.memory_overcommit == MemoryOvercommit::Auto;
     CountsOn {
         managed,
-        beyond_occupied: left_for(VmSettings::default().priority, may_borrow, Size::ZERO, true),
+        beyond_occupied: left_for(
+            VmSettings::default().priority,
+            may_get_idle_memory,
+            Size::ZERO,
+            true,
+        ),
         obstacle: memory.obstacle(),
     }
 }

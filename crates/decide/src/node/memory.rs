@@ -373,7 +373,7 @@ impl NodeMemory {
             containers.map(|g| g.measured().untouched).fold(self.largest_container, Size::max);
         for grant in grants.iter().filter(|g| !g.standing().has_range) {
             let measured = grant.measured();
-            self.has_vms_without_range |= grant.offer().least_size.is_some();
+            self.has_vms_without_range |= grant.reclaimable().least_size.is_some();
             if grant.standing().kind == GuestKind::Qemu {
                 self.untouched_without_range += measured.untouched;
             }

@@ -31,6 +31,28 @@ use super::request::{Demand, Request};
 use super::{growth, surplus};
 use crate::guest::adjustment::{GrowReason, worthwhile};
 
+/// Divides the `spare` memory, and what is `set_aside`, among the `guests`. Returns how much they get.
+fn hand_out(
+    guests: &mut [GuestTarget<'_>],
+    memory: &NodeMemory,
+    spare: Size,
+    set_aside: Size,
+) -> Size {
+    let mut given = balance::hand_out_spare(guests, spare + set_aside, |guest| {
+        guest.grant.standing().has_opted_out
+    });
+
+    // While balloons are still freeing memory, a guest waits for all of its part, so that it gets it in one change.
+    let is_ready =
+        |guest: &GuestTarget<'_>| memory.being_freed == Size::ZERO || guest.lacks() <= spare;
+    given += balance::hand_out_spare(guests, spare + memory.slack() - given, |guest| {
+        is_ready(guest) && is_far_below(guest)
+    });
+    given +=
+        balance::hand_out_spare(guests, spare - given, |guest| is_ready(guest) && !guest.waits());
+    given
+}
+
 /// Applies the rule to the `grants` for memory.
 pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     memory.note_ranges(grants);
@@ -97,19 +119,7 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     // A guest that has opted out gets the memory that is set aside. Other guests are to free it again, but their excess can be too
     // small to be worth a change, so the guest could wait for ever.
     let set_aside = division.share_of(&[(Rank::SetAside, set_aside)]);
-    let mut given = balance::hand_out_spare(&mut guests, spare + set_aside, |guest| {
-        guest.grant.standing().has_opted_out
-    });
-
-    // While balloons are still freeing memory, a guest waits for all of its part, so that it gets it in one change.
-    let is_ready =
-        |guest: &GuestTarget<'_>| memory.being_freed == Size::ZERO || guest.lacks() <= spare;
-    given += balance::hand_out_spare(&mut guests, spare + memory.slack() - given, |guest| {
-        is_ready(guest) && is_far_below(guest)
-    });
-    given += balance::hand_out_spare(&mut guests, spare - given, |guest| {
-        is_ready(guest) && !guest.waits()
-    });
+    let given = hand_out(&mut guests, memory, spare, set_aside);
     memory.hand_out(given);
 
     let lacks = kept + given - free;
@@ -144,7 +154,8 @@ fn awaited_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Vec<(Rank, Size
     let refused = refused.filter(|(_, request)| request.demand == Demand::Growth);
     let mut awaited = Size::ZERO;
     let part = |(priority, request): (u32, Request)| {
-        let left = memory.for_growth(lendable(grants, priority), kept_from_growth(grants, memory))
+        let left = memory
+            .for_growth(for_growth(grants, priority), kept_from_growth(grants, memory))
             - awaited;
         let amount = request.extra.min(left).max(Size::ZERO);
         awaited += amount;
@@ -233,7 +244,7 @@ pub(crate) fn capacity_for(
             let owed = kept_from_growth(grants, memory);
             let uncommitted = uncommitted - (owed - kept_by_guests(grants));
             let idle = memory
-                .for_growth(lendable(grants, priority), owed)
+                .for_growth(for_growth(grants, priority), owed)
                 .min(memory.for_growth_now(owed));
             if idle >= memory.available {
                 (memory.available, Size::ZERO)
@@ -258,9 +269,9 @@ pub(crate) fn capacity_for(
 }
 
 /// The memory that VMs give up for growth of this `priority`.
-pub(super) fn lendable(grants: &[&mut Grant], priority: u32) -> Size {
+pub(super) fn for_growth(grants: &[&mut Grant], priority: u32) -> Size {
     let giving = grants.iter().filter(|g| g.standing().priority <= priority);
-    giving.map(|g| g.offer().lendable).sum()
+    giving.map(|g| g.reclaimable().for_growth).sum()
 }
 
 /// The available memory that no growth can rest on. A guest fills its configured size before it fills its growth.

@@ -25,7 +25,7 @@ pub(super) fn overcommit(
 ) -> Overcommit {
     let vms = grants
         .iter()
-        .filter_map(|g| Some((snapshot.vms.get(&g.standing().vm)?, g.offer().least_size?)));
+        .filter_map(|g| Some((snapshot.vms.get(&g.standing().vm)?, g.reclaimable().least_size?)));
     let linux = vms.filter(|(vm, _)| !vm.memory.balloon.is_filled_at_boot);
     let refills_huge_pages = snapshot.host.demand.refills_huge_pages;
     let reclaimable = if refills_huge_pages { Size::ZERO } else { linux.map(gives).sum() };

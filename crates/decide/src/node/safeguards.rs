@@ -55,7 +55,7 @@ fn lacks_its_minimum(vm: &VmView) -> bool {
 
 /// The change that takes back the unused growth of a guest before the agent stops.
 fn shrink_at_stop(grant: &Grant) -> Option<Change> {
-    let step = grant.offer().without_unused_growth.as_ref()?;
+    let step = grant.reclaimable().without_unused_growth.as_ref()?;
     (grant.allocation_delta() <= Size::ZERO).then(|| grant.change(step, Reason::UnusedGrowth))
 }
 

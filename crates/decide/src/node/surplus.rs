@@ -26,7 +26,7 @@ pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: S
     let mut holders: Vec<_> = grants
         .iter_mut()
         .filter_map(|grant| {
-            let surplus = grant.offer().surplus.clone()?;
+            let surplus = grant.reclaimable().surplus.clone()?;
             Some((grant, surplus))
         })
         .collect();
@@ -112,7 +112,7 @@ pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
         |g: &Grant| g.standing().priority < priority && g.measured().grown_cache > Size::ZERO;
     for grant in guests.into_iter().rev().filter(|g| yields(g)) {
         if lacks > Size::ZERO
-            && let Some(surplus) = grant.offer().surplus.clone()
+            && let Some(surplus) = grant.reclaimable().surplus.clone()
         {
             let size = surplus.size_without(surplus.method.allocation, lacks);
             lacks -= surplus.method.allocation - size;

@@ -109,7 +109,7 @@ fn virtio_mem_step(
     now: Moment,
 ) -> Option<VirtioMemStep> {
     let state = learned.state_mut(vm.id, Resource::Memory);
-    let least = grant.offer().least_size.map_or(Size::INFINITE, Size::from);
+    let least = grant.reclaimable().least_size.map_or(Size::INFINITE, Size::from);
     let circumstances = Circumstances {
         may_grow: grant.standing().may_plug && check_growth(vm, snapshot).is_ok(),
         fits_memory: least <= vm.memory.configured.into() && !grant.measured().rises,
@@ -287,8 +287,10 @@ impl Guest<'_> {
         }
         // A guest has all its memory until its balloon driver runs, which also sends the statistics.
         grant.allowed().wanted?;
-        let rests_at_configured =
-            grant.offer().resting_size.is_some_and(|size| size + method.grain() > self.configured);
+        let rests_at_configured = grant
+            .reclaimable()
+            .resting_size
+            .is_some_and(|size| size + method.grain() > self.configured);
         let is_pending =
             |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
         let has_pending = vm.pending.iter().any(is_pending);

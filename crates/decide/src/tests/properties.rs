@@ -2,9 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use vm_autoscale_model::Limits;
 use vm_autoscale_model::{
-    Change, FailoverFit, HostLimits, OtherNode, Percent, Plan, PolicyKind, Shrink, VmId,
+    Change, FailoverFit, HostLimits, Limits, OtherNode, Percent, Plan, PolicyKind, Shrink, VmId,
 };
 
 use proptest::prelude::*;

@@ -9,10 +9,9 @@ use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::failover::{Hookscript, LocalResource};
 use vm_autoscale_model::{NodeName, VmId};
-use vm_autoscale_pve::sections::LOCAL;
+use vm_autoscale_pve::sections::{LOCAL, Section, is_true, property, sections};
 
 use vm_autoscale_options::config_file::ConfigLines;
-use vm_autoscale_pve::sections::{Section, is_true, property, sections};
 
 /// The types that are shared without the option `shared` (pve-storage: Plugin.pm: @SHARED_STORAGE).
 const SHARED: [&str; 10] =

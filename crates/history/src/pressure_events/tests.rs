@@ -1,8 +1,7 @@
 use std::path::Path;
 
 use super::*;
-use vm_autoscale_model::Mib;
-use vm_autoscale_model::{GuestKind, VmName};
+use vm_autoscale_model::{GuestKind, Mib, VmName};
 
 const MEMORY: Resource = Resource::Memory;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Cores, Mib, Moment, RequestedLimits, Resource, VmId, sanitize};
+use crate::{Amount, Cores, Mib, Moment, RequestedLimits, Resource, VmId, order, sanitize};
 
 /// The longest reason that a user can give with a command, in characters.
 pub const REASON_MAX: usize = 200;
@@ -99,93 +99,47 @@ pub enum Command {
     /// Make the recommended changes of a VM whose mode is not `auto`.
     Apply {
         vmid: VmId,
-        /// Only this resource.
-        resource: Option<Resource>,
-        /// The changes that the caller has read. The agent makes no other changes.
-        expect: Vec<ExpectedChange>,
+        #[serde(flatten)]
+        order: order::Apply,
     },
     /// Opt a VM in by adding a tag.
     Manage {
         vmid: VmId,
-        /// The profile for the VM, if one is given.
-        profile: Option<String>,
-        /// The limits for the guest.
-        #[serde(default, skip_serializing_if = "crate::AdminLimits::is_empty")]
-        limits: crate::AdminLimits,
-        /// The guest was selected together with others, so it keeps its configured size unless it has a maximum.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        in_group: bool,
-        /// Also prepare the VM for these limits.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        prepare: bool,
-        /// Only show the result.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        dry_run: bool,
+        #[serde(flatten)]
+        order: order::Manage,
     },
     /// Prepare a VM for larger sizes: hot-plug, NUMA, a higher ceiling.
     Prepare {
         vmid: VmId,
-        /// Only show the settings.
-        dry_run: bool,
-        /// Take the preparation back.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        undo: bool,
-        /// Also add `deflate-on-oom` to `args`.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        deflate_on_oom: bool,
-        /// Only the settings that the limits of the VM need.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        only_needed: bool,
+        #[serde(flatten)]
+        order: order::Prepare,
     },
     /// Change the configured size of a guest.
     Rightsize {
         vmid: VmId,
-        /// The new number of cores.
-        cpu: Option<u32>,
-        /// The new memory.
-        memory: Option<Mib>,
-        /// Only show the result.
-        dry_run: bool,
+        #[serde(flatten)]
+        order: order::Rightsize,
     },
     /// Bring back the configured size from before `rightsize`.
     UndoRightsize {
         vmid: VmId,
-        /// Only this resource.
-        resource: Option<Resource>,
-        /// Only show the result.
-        dry_run: bool,
+        #[serde(flatten)]
+        order: order::UndoRightsize,
     },
     /// Restore the VM's own settings and stop managing the VM.
     Release {
         vmid: VmId,
-        /// Also give back memory that the node does not have.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        force: bool,
-        /// Also undo the preparation. The API sends that as a second command.
-        #[serde(skip)]
-        undo_prepare: bool,
+        #[serde(flatten)]
+        order: order::Release,
     },
     /// Cancel a release that is not finished.
     CancelRelease {
         vmid: VmId,
     },
     /// Ask the agent of a VM's node to release the VM. The request waits for an agent that does not run.
-    OrderRelease {
-        /// The VM, on any node.
-        vmid: VmId,
-        /// Also give back memory that the node does not have.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        force: bool,
-    },
+    OrderRelease(order::RemoteRelease),
     /// Free memory for the start of a guest, and hold it for some minutes.
-    MakeRoom {
-        /// The guest, on any node.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        vmid: Option<VmId>,
-        /// The memory; without it, that of the guest.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        memory: Option<Mib>,
-    },
+    MakeRoom(order::MakeRoom),
     /// Give a VM at least a certain size for a limited time.
     Hint {
         vmid: VmId,
@@ -242,12 +196,12 @@ impl Command {
             | Self::UndoRightsize { vmid, .. }
             | Self::Release { vmid, .. }
             | Self::CancelRelease { vmid }
-            | Self::OrderRelease { vmid, .. }
+            | Self::OrderRelease(order::RemoteRelease { vmid, .. })
             | Self::Hint { vmid, .. }
             | Self::Withdraw { vmid, .. }
             | Self::Limit { vmid, .. }
             | Self::Unlimit { vmid, .. } => Some(*vmid),
-            Self::MakeRoom { vmid, .. } => *vmid,
+            Self::MakeRoom(order) => order.vmid,
             Self::Pause { .. } | Self::Resume { .. } | Self::Reload | Self::Configure { .. } => {
                 None
             }
@@ -255,13 +209,13 @@ impl Command {
     }
 
     pub fn is_dry_run(&self) -> bool {
-        matches!(
-            self,
-            Self::Manage { dry_run: true, .. }
-                | Self::Prepare { dry_run: true, .. }
-                | Self::Rightsize { dry_run: true, .. }
-                | Self::UndoRightsize { dry_run: true, .. }
-        )
+        match self {
+            Self::Manage { order, .. } => order.dry_run,
+            Self::Prepare { order, .. } => order.dry_run,
+            Self::Rightsize { order, .. } => order.dry_run,
+            Self::UndoRightsize { order, .. } => order.dry_run,
+            _ => false,
+        }
     }
 
     /// The name of the command: `pause`, `cluster pause`, `apply`.
@@ -338,11 +292,13 @@ mod tests {
             by: Actor::Root,
             order: Command::Apply {
                 vmid: "101".parse().unwrap(),
-                resource: Some(Resource::Cpu),
-                expect: vec![ExpectedChange {
-                    from: Resource::Cpu.amount(1.0),
-                    to: Resource::Cpu.amount(4.0),
-                }],
+                order: order::Apply {
+                    resource: Some(Resource::Cpu),
+                    expect: vec![ExpectedChange {
+                        from: Resource::Cpu.amount(1.0),
+                        to: Resource::Cpu.amount(4.0),
+                    }],
+                },
             },
             outcome: CommandOutcome::Done,
             detail: String::new(),

@@ -6,13 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allow, Amount, Method, Mib, Moment, NodeName, Reading, Resource, SizeOption, SizeValue, VmId,
-    VmName,
-};
-
-use crate::{
-    KnownPeak, LiveSizes, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Safeguards,
-    SizeBound, Upkeep,
+    Allow, Amount, KnownPeak, LiveSizes, MemoryAccount, Method, Mib, Missing, Moment, NodeName,
+    Outlook, ProgramQuestion, Reading, Reason, Resource, Safeguards, SizeBound, SizeOption,
+    SizeValue, Upkeep, VmId, VmName,
 };
 
 /// The changes and verdicts of one tick.

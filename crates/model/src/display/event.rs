@@ -296,7 +296,7 @@ fn solved(problem: &Problem, guest: &str) -> String {
 impl fmt::Display for CommandRecord {
     /// `pause by root@pam (storage maintenance)`, `release by root@pam: waiting: its configuration is locked (backup)`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Command::Prepare { undo: true, .. } = self.order {
+        if matches!(self.order, Command::Prepare { order, .. } if order.undo) {
             f.write_str("undo ")?;
         }
         write!(f, "{} by {}", self.order.name(), self.by)?;
@@ -422,8 +422,7 @@ mod tests {
             Command::Pause { scope: PauseScope::Node, reason: "storage maintenance".to_owned() };
         let text = record(pause, CommandOutcome::Done, "").to_string();
         assert_eq!(text, "pause by root@pam (storage maintenance)");
-        let release =
-            Command::Release { undo_prepare: false, vmid: "101".parse().unwrap(), force: false };
+        let release = Command::Release { vmid: "101".parse().unwrap(), order: Default::default() };
         let text = record(release, CommandOutcome::Waiting, "locked (backup)").to_string();
         assert_eq!(text, "release by root@pam: waiting: locked (backup)");
     }

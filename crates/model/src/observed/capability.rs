@@ -1,13 +1,11 @@
 //! The capabilities of each method of a running guest, and the settings that would extend them.
 
-use crate::CapabilityCause;
+use crate::{Amount, CapabilityCause, Cores, Method, Mib};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-
-use crate::{Amount, Cores, Method, Mib};
 
 /// The capability of one method of one guest, from the state of the running guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]

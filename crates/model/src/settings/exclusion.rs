@@ -130,8 +130,8 @@ mod tests {
     use super::IgnoredTag::{Billed, MaximumBelowSize, RegisteredOptIn};
     use super::*;
     use crate::{
-        Bound, Cores, Days, Hours, Mib, Overrides, Percentage, RequestedLimits, Span, TimeOfDay,
-        UserLimit, VmId, Window,
+        Cores, Days, Hours, LimitValue, Mib, Overrides, Percentage, RequestedLimits, Span,
+        TimeOfDay, UserLimit, VmId, Window,
     };
 
     type Change = fn(&mut VmSettings, &mut GuestSize);
@@ -199,7 +199,7 @@ mod tests {
             size.limits.cpu = Some(UserLimit { min: None, max: Some(least), until: None, by });
         }
         fn manage(size: &mut GuestSize, gib: u64) {
-            let max = Some(Bound::Size(Mib::gib(gib)));
+            let max = Some(LimitValue::Size(Mib::gib(gib)));
             size.limits.admin.memory = Some(RequestedLimits { min: None, max });
         }
         let cases: [(&str, Change, bool); 11] = [

@@ -250,10 +250,7 @@ fn a_preparation_names_its_power_cycle_also_in_a_digest() {
         by: Actor::Agent,
         order: Command::Prepare {
             vmid: id,
-            dry_run: false,
-            undo: false,
-            deflate_on_oom: false,
-            only_needed: true,
+            order: vm_autoscale_model::order::Prepare { only_needed: true, ..Default::default() },
         },
         outcome: CommandOutcome::Done,
         detail: "set cores: 8, ".repeat(10),

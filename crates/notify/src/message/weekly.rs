@@ -7,10 +7,7 @@ use serde_json::json;
 use super::{Message, color};
 use vm_autoscale_model::weekly::Week;
 use vm_autoscale_model::{EventKind, Severity, Zone};
-use vm_autoscale_present::weekly::brief;
-use vm_autoscale_present::weekly::scope;
-use vm_autoscale_present::weekly::sections;
-use vm_autoscale_present::weekly::{WeekRow, WeekSection};
+use vm_autoscale_present::weekly::{WeekRow, WeekSection, brief, scope, sections};
 
 /// The HTML of the mail.
 pub(super) const HTML: &str = include_str!("weekly.html");

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{AddressBits, Hotplug, Hugepages};
-use vm_autoscale_model::numbers;
-use vm_autoscale_model::{Cores, Mib, sanitize};
+use vm_autoscale_model::{Cores, Mib, numbers, sanitize};
 
 /// The default of `hotplug`, also the meaning of `hotplug: 1`: neither vCPUs nor memory (QemuServer.pm:
 /// parse_hotplug_features).

@@ -1,7 +1,7 @@
 //! What no size that a caller names can get past: exclusions, minimums, and the peak of a container.
 
 use proptest::prelude::*;
-use vm_autoscale_model::{Bound, Capabilities, CapabilityCause, Percentage, Power, VmPattern};
+use vm_autoscale_model::{Capabilities, CapabilityCause, LimitValue, Percentage, Power, VmPattern};
 use vm_autoscale_observe::ContainerReadings;
 
 use super::*;
@@ -97,9 +97,9 @@ proptest! {
             let own = node.settings.profiles.get_mut("default").unwrap();
             let size = 8192 * percent / 100;
             (own.memory.min, own.relative.memory_min) = if is_percentage {
-Bound::Percentage(Percentage::try_from(format!("{percent}%")).unwrap()).split()
+LimitValue::Percentage(Percentage::try_from(format!("{percent}%")).unwrap()).split()
 } else {
-Bound::Size(Mib(size)).split()
+LimitValue::Size(Mib(size)).split()
 };
             floor = floor.max(size);
         }

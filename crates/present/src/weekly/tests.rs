@@ -9,9 +9,9 @@ use vm_autoscale_model::report::{
     GuestNeed, NeedReport, NoAdvice, PressureEvent, ResourceNeed, SizeVerdict,
 };
 use vm_autoscale_model::weekly::*;
-use vm_autoscale_model::{Amount, GuestKind, Moment, VmName};
 use vm_autoscale_model::{
-    Change, ChangeResult, Cores, Event, EventKind, Method, Outcome, Reading, Reason, Stored, VmRef,
+    Amount, Change, ChangeResult, Cores, Event, EventKind, GuestKind, Method, Moment, Outcome,
+    Reading, Reason, Stored, VmName, VmRef,
 };
 
 const NOW: Moment = Moment::from_millis(1_795_515_610_000);

@@ -19,7 +19,7 @@ const VCPUS_NOT_ASKED: &str = "QEMU was not asked for its vCPUs";
 /// The arguments of `query-stats` for the counters of halt polling.
 const HALT_POLLING: &str = r#"{"target":"vcpu","providers":[{"provider":"kvm","names":["halt_poll_success_ns","halt_poll_fail_ns"]}]}"#;
 
-/// The optional queries of one visit to the monitor.
+/// The optional queries of one exchange to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
     pub vcpus: bool,
@@ -30,10 +30,10 @@ pub struct Questions {
     /// balloon, which includes the DIMMs (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
     /// `max_mem` ignores virtio-mem, so that device is always queried.
     pub memory: Option<MemorySize>,
-    /// What the visit does to QEMU's polling of the statistics.
+    /// What the exchange does to QEMU's polling of the statistics.
     pub polling: Polling,
     pub last_fetch: Option<LastFetch>,
-    /// The sizes of a guest at rest. While its statistics are recent and have the same total, the visit repeats these sizes.
+    /// The sizes of a guest at rest. While its statistics are recent and have the same total, the exchange repeats these sizes.
     pub at_rest: Option<AtRest>,
 }
 
@@ -86,7 +86,7 @@ impl AtRest {
     }
 }
 
-/// The answers of one visit to QEMU's monitor. Each answer can fail on its own.
+/// The answers of one exchange to QEMU's monitor. Each answer can fail on its own.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answers {
     /// Whether the guest runs.
@@ -109,7 +109,7 @@ pub struct Answers {
     pub repeats_sizes: bool,
 }
 
-/// The point at which a visit ended early.
+/// The point at which an exchange ended early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CutOff {
     /// The answers about the memory are incomplete.
@@ -147,7 +147,7 @@ impl Answers {
         self.cut_off.is_some()
     }
 
-    /// The result of a visit whose timeout ended before the first answer.
+    /// The result of an exchange whose timeout ended before the first answer.
     pub fn timed_out() -> Self {
         let late = || super::connection::LATE.to_owned();
         Self {

@@ -1,5 +1,5 @@
-//! Visits for a single size. A slow QEMU can answer one query in time, although not all.
-//! A visit that runs out of time is repeated, see [`super::borrow_after`].
+//! Exchanges for a single size. A slow QEMU can answer one query in time, although not all.
+//! An exchange that runs out of time is repeated, see [`super::borrow_after`].
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -39,13 +39,13 @@ pub async fn query_version(socket: &Path) -> QueryResult<String> {
 }
 
 pub async fn query_memory(socket: &Path) -> QueryResult<MemorySize> {
-    let visit = |limit| async move { query_memory_size(&mut open(socket, limit).await?).await };
-    until_whole(visit, Result::is_ok).await
+    let exchange = |limit| async move { query_memory_size(&mut open(socket, limit).await?).await };
+    until_whole(exchange, Result::is_ok).await
 }
 
 /// The memory that the guest of the QEMU at `socket` has, as in [`super::Answers::allocated`].
 pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
-    let visit = |limit| async move {
+    let exchange = |limit| async move {
         let mut connection = open(socket, limit).await?;
         let balloon: Option<Balloon> =
             unless_no_device(connection.query("query-balloon", None).await)?;
@@ -55,7 +55,7 @@ pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
         let device = query_device(&mut connection).await?;
         Ok(Some(balloon.actual + device.map_or(Mib::ZERO, VirtioMem::growth)))
     };
-    until_whole(visit, Result::is_ok).await
+    until_whole(exchange, Result::is_ok).await
 }
 
 /// The progress of a snapshot or a hibernation in the QEMU at `socket`.
@@ -88,7 +88,7 @@ pub async fn set_size(
     size: Mib,
     expected: &RangeInclusive<Mib>,
 ) -> QueryResult<Mib> {
-    let visit = |limit| async move {
+    let exchange = |limit| async move {
         let mut connection = open(socket, limit).await?;
         let device = query_device(&mut connection).await?;
         let Balloon { actual, .. } =
@@ -113,12 +113,12 @@ pub async fn set_size(
         }
         Ok(has)
     };
-    until_whole(visit, Result::is_ok).await
+    until_whole(exchange, Result::is_ok).await
 }
 
 /// Changes the request of virtio-mem in the QEMU at `socket` to `to`, if it is `from`.
 pub async fn replace_request(socket: &Path, from: Mib, to: Mib) -> QueryResult<()> {
-    let visit = |limit| async move {
+    let exchange = |limit| async move {
         let mut connection = open(socket, limit).await?;
         let memory = query_memory_size(&mut connection).await?;
         if memory.virtio_mem.is_some_and(|it| it.requested == from) {
@@ -126,7 +126,7 @@ pub async fn replace_request(socket: &Path, from: Mib, to: Mib) -> QueryResult<(
         }
         Ok(())
     };
-    until_whole(visit, Result::is_ok).await
+    until_whole(exchange, Result::is_ok).await
 }
 
 async fn query_device(connection: &mut Connection<'_>) -> QueryResult<Option<VirtioMem>> {
@@ -161,11 +161,11 @@ pub(super) async fn open(socket: &Path, limit: Duration) -> QueryResult<Connecti
 }
 
 pub(super) async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {
-    let visit = |limit| async move {
+    let exchange = |limit| async move {
         match Connection::open(socket, limit).await {
             Ok(mut connection) => connection.query(command, None).await,
             Err(error) => Err(Refusal::Broken(error.to_string())),
         }
     };
-    until_whole(visit, |answer| !matches!(answer, Err(Refusal::Broken(_)))).await
+    until_whole(exchange, |answer| !matches!(answer, Err(Refusal::Broken(_)))).await
 }

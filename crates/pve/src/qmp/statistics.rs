@@ -29,15 +29,15 @@ pub const READS_AFTER: [u64; 3] = [25, 75, 170];
 /// The time after a fetch in which QEMU does not poll by itself.
 const UNPOLLED_FOR: Duration = Duration::from_millis(1500);
 
-/// What a visit does to QEMU's polling of the statistics.
+/// What an exchange does to QEMU's polling of the statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Polling {
-    /// The visit reads the result of the last poll.
+    /// The exchange reads the result of the last poll.
     #[default]
     Leave,
     /// The same, and it sets the interval of Proxmox VE.
     TurnOn,
-    /// The visit makes QEMU poll the guest, and waits for the answer.
+    /// The exchange makes QEMU poll the guest, and waits for the answer.
     Fetch,
 }
 
@@ -154,7 +154,7 @@ async fn fetch(connection: &mut Connection<'_>, last: u64) -> QueryResult<Option
             return Ok(stats.map(|stats| GuestStats { fetched, ..stats }));
         }
     }
-    // The guest has allocated nothing, or its answer is late. The next visit reads a late answer.
+    // The guest has allocated nothing, or its answer is late. The next exchange reads a late answer.
     Ok(stats)
 }
 

@@ -206,13 +206,13 @@ async fn a_connection_stays_open_until_its_late_answer_has_come() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("101.qmp");
     let listener = UnixListener::bind(&socket).unwrap();
-    let visit = tokio::spawn(async move { query_monitor(&socket, BORROW).await });
+    let exchange = tokio::spawn(async move { query_monitor(&socket, BORROW).await });
     let (reading, mut writing) = listener.accept().await.unwrap().0.into_split();
     let mut requests = BufReader::new(reading).lines();
     writing.write_all(greeting().as_bytes()).await.unwrap();
     requests.next_line().await.unwrap().unwrap();
     tokio::time::advance(2 * BORROW).await;
-    assert!(matches!(visit.await.unwrap(), Err(QmpError::Busy { .. })));
+    assert!(matches!(exchange.await.unwrap(), Err(QmpError::Busy { .. })));
 
     for line in [r#"{"event": "RESUME"}"#, r#"{"return": {}, "id": 1}"#] {
         tokio::task::yield_now().await;
@@ -266,7 +266,7 @@ async fn a_slow_qemu_answers_all_queries_and_no_connection_exceeds_the_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_visit_that_ran_out_of_time_twice_gets_a_second() {
-    // The time that QEMU needs, whether it then answers, and the limits of the visits.
+    // The time that QEMU needs, whether it then answers, and the limits of the exchanges.
     for (needs_ms, answers, expected) in [
         (5, true, vec![BORROW]),
         (5, false, vec![BORROW]),
@@ -274,12 +274,12 @@ async fn only_a_visit_that_ran_out_of_time_twice_gets_a_second() {
         (60_000, false, vec![BORROW, BORROW, LONG_BORROW]),
     ] {
         let limits = std::cell::RefCell::new(Vec::new());
-        let visit = |limit| {
+        let exchange = |limit| {
             limits.borrow_mut().push(limit);
             let work = tokio::time::sleep(Duration::from_millis(needs_ms));
             async move { tokio::time::timeout(limit, work).await.is_ok() && answers }
         };
-        assert_eq!(until_whole(visit, |answered| *answered).await, answers);
+        assert_eq!(until_whole(exchange, |answered| *answered).await, answers);
         assert_eq!(limits.into_inner(), expected, "{needs_ms} ms");
     }
 }

@@ -3,10 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::ResourceState;
-use vm_autoscale_model::Tone;
 use vm_autoscale_model::{
     Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource, SizeBound,
-    SmallCache,
+    SmallCache, Tone,
 };
 
 /// The fields of a [`ResourceState`] in the state file.

@@ -11,8 +11,7 @@ use vm_autoscale_model::{
     Event, EventKind, GrowthLimit, Mib, Moment, NodeObstacle, Problem, Reason, Resource, Size,
     Verdict, VmId, VmRef, VmView,
 };
-use vm_autoscale_present::way_to_grow;
-use vm_autoscale_present::{Loss, Shortage, ShortageCause};
+use vm_autoscale_present::{Loss, Shortage, ShortageCause, way_to_grow};
 
 /// The time for which a refusal must last. Balloons serve an ordinary one sooner.
 const REFUSAL_LASTS: Duration = Duration::from_secs(15);

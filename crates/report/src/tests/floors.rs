@@ -7,17 +7,17 @@ use super::*;
 use crate::words;
 use strum::VariantArray;
 use vm_autoscale_model::report::{PressureKind, Resized};
-use vm_autoscale_model::{Bound, GuestKind, Percentage, Resource};
+use vm_autoscale_model::{GuestKind, LimitValue, Percentage, Resource};
 
 impl Case {
-    fn set_minimum(&mut self, minimum: Bound<Mib>) {
+    fn set_minimum(&mut self, minimum: LimitValue<Mib>) {
         let own = self.settings.profiles.get_mut("default").unwrap();
         (own.memory.min, own.relative.memory_min) = minimum.split();
     }
 }
 
-fn percent(number: u64) -> Bound<Mib> {
-    Bound::Percentage(Percentage::try_from(format!("{number}%")).unwrap())
+fn percent(number: u64) -> LimitValue<Mib> {
+    LimitValue::Percentage(Percentage::try_from(format!("{number}%")).unwrap())
 }
 
 fn earlier(peak: f64, has: f64) -> DailyPeak {
@@ -52,11 +52,11 @@ fn an_excluded_guest_is_measured_and_gets_no_verdict_and_no_command() {
 #[test]
 fn a_minimum_is_a_floor_for_an_unmanaged_guest_and_makes_none_grow() {
     for (minimum, advised) in [
-        (Bound::Size(Mib(2048)), Some(4096.0)),
-        (Bound::Size(Mib(5000)), Some(5120.0)),
+        (LimitValue::Size(Mib(2048)), Some(4096.0)),
+        (LimitValue::Size(Mib(5000)), Some(5120.0)),
         (percent(75), Some(6144.0)),
-        (Bound::Size(Mib(8192)), None),
-        (Bound::Size(Mib(16_384)), None),
+        (LimitValue::Size(Mib(8192)), None),
+        (LimitValue::Size(Mib(16_384)), None),
     ] {
         let mut case = case(PLAIN, 1.5, 1000);
         case.set_minimum(minimum);
@@ -71,7 +71,7 @@ fn only_the_largest_size_that_starts_can_be_below_the_minimum() {
         let mut case = case("memory: 27648\nhotplug: memory\nnuma: 1\n", 0.5, 1000);
         case.memory[0].peak = 25_000.0;
         case.address_bits = Some(address_bits);
-        case.set_minimum(Bound::Size(Mib(32_901)));
+        case.set_minimum(LimitValue::Size(Mib(32_901)));
         assert_eq!(case.assess().memory.size, Some(size), "{address_bits}");
     }
 }
@@ -145,7 +145,7 @@ proptest! {
         floor = known.map(part).fold(floor, f64::max);
         if let Some((number, is_percentage)) = minimum {
             let size = Mib(own * number / 100);
-            case.set_minimum(if is_percentage { percent(number) } else { Bound::Size(size) });
+            case.set_minimum(if is_percentage { percent(number) } else { LimitValue::Size(size) });
             floor = floor.max(size.as_f64());
         }
         case.configured = is_managed.then(|| VmConfig::parse(&config).configured_options());

@@ -311,5 +311,5 @@ fn a_release_that_waits_for_memory_leaves_its_guest_to_the_ticks_until_it_is_for
     world.run([Action::ForceOnOtherNode, Action::Tick(None), Action::NoCapacity]);
     assert!(!world.is_managed);
     let order = &world.records.last().unwrap().order;
-    assert!(matches!(order, Command::Release { force: true, .. }));
+    assert!(matches!(order, Command::Release { order, .. } if order.force));
 }

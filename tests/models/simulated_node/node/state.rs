@@ -14,16 +14,15 @@ use tokio::task::AbortHandle;
 
 use super::clock::unix_millis;
 use super::container::Container;
-use super::files;
 use super::host::{Host, VERSION, arcstats, cpuinfo};
 use super::layout::Layout;
 use super::machine::Config;
 use super::pmxcfs::{self, Registry};
-use super::power;
 use super::real::RealVm;
 use super::scenario::{MonitorState, Scenario};
 use super::start::{VHOST_REGIONS, VHOST_REGIONS_FILE};
 use super::vm::{Beginning, Habits, Vm};
+use super::{files, power};
 use crate::faults::read_plain;
 use crate::ha::Manager;
 use crate::vmconf::VmConfig;

@@ -4,17 +4,12 @@
 
 use serde_json::{Map, Value, json};
 
-use super::cluster_log;
 use super::failure::{DIE, Done, EARLY, Failure};
 use super::node_info::{self, RELEASE, REPOSITORY_ID, VERSION};
 use super::options::{self, Parsed, Spec, Takes, spec};
-use super::power;
-use super::resources;
-use super::rrd;
 use super::session::Session;
-use super::status;
-use super::store;
 use super::update::Update;
+use super::{cluster_log, power, resources, rrd, status, store};
 use crate::vmconf::schema::{self, Kind};
 use crate::vmconf::{PendingDeletes, VmConfig};
 

@@ -8,11 +8,9 @@ use std::time::{Duration, SystemTime};
 
 use super::failure::{Done, Failure};
 use super::options::{self, Parsed, Spec, Takes, spec};
-use super::power;
-use super::saves;
 use super::session::Session;
-use super::store;
 use super::update::check_config_lock;
+use super::{power, saves, store};
 use crate::vmconf::{Keys, VmConfig};
 
 /// The options that pass neither into a snapshot nor out of it. The notes of a snapshot are its own.

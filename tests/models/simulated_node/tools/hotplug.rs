@@ -7,13 +7,10 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::cgroup;
-use super::cpus;
 use super::failure::{Done, Failure};
-use super::memory;
 use super::monitor::Monitor;
 use super::session::Session;
-use super::store;
+use super::{cgroup, cpus, memory, store};
 use crate::faults::Point;
 use crate::vmconf::{VmConfig, schema};
 

@@ -8,12 +8,11 @@ use std::fmt::Write;
 use std::fs;
 
 use super::failure::{DIE, Done, EARLY, Failure};
-use super::lxcfs;
 use super::options::{self, Spec, Takes, spec};
 use super::qm::{pending_lines, shown};
 use super::session::Session;
-use super::store;
 use super::update::unique_tags;
+use super::{lxcfs, store};
 use crate::faults::Point;
 use crate::node::container::{CUT, soft_limit};
 use crate::vmconf::schema::split_list;

@@ -10,13 +10,10 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::failure::{Done, Failure};
-use super::hookscript;
-use super::memory;
 use super::monitor::Monitor;
 use super::session::Session;
-use super::status;
-use super::store;
 use super::update::{apply_pending_cold, check_config_lock};
+use super::{hookscript, memory, status, store};
 use crate::node::start::topology::Topology;
 use crate::vmconf::VmConfig;
 

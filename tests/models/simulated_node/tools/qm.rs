@@ -4,16 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use super::copies;
 use super::failure::{DIE, Done, EARLY, Failure};
 use super::options::{self, Parsed, Spec, Takes, spec};
-use super::output;
-use super::power;
-use super::saves;
 use super::session::Session;
-use super::status;
-use super::store;
 use super::update::{Update, check_config_lock};
+use super::{copies, output, power, saves, status, store};
 use crate::vmconf::{VmConfig, encode_text};
 
 /// The commands with their arguments in the usage text. The order and the texts are those of `qm help`, which lists

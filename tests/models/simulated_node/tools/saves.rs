@@ -10,10 +10,9 @@ use serde_json::json;
 
 use super::failure::{Done, Failure};
 use super::monitor::Monitor;
-use super::power;
 use super::session::Session;
-use super::store;
 use super::update::check_config_lock;
+use super::{power, store};
 use crate::faults::Point;
 use crate::vmconf::{Keys, VmConfig};
 

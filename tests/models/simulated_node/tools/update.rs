@@ -4,12 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster_log;
 use super::failure::{Done, Failure};
-use super::hotplug;
 use super::options::Parsed;
 use super::session::Session;
 use super::store::{self, VmLock};
+use super::{cluster_log, hotplug};
 use crate::faults::Point;
 use crate::vmconf::{VmConfig, schema};
 

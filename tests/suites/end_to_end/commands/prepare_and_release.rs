@@ -1,9 +1,8 @@
 //! Tests of `prepare`, which makes a VM ready for the agent, and of `release`, which restores its settings.
 
 use super::*;
-use crate::support::history_says;
 use crate::support::scenario::Curve;
-use crate::support::{GIVES_BACK, MORE_OF_BOTH};
+use crate::support::{GIVES_BACK, MORE_OF_BOTH, history_says};
 
 #[test]
 fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {

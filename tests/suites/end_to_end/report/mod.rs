@@ -2,7 +2,7 @@
 
 mod shortage;
 
-use crate::support::records;
+use crate::support::{Node, Run, Vm, eventually_within, pause, records};
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +14,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::scenario::{OtherSpec, Scenario};
-use crate::support::{Node, Run, Vm, eventually_within, pause};
 use records::{DAY, PVE_9};
 
 fn report(node: &Node, arguments: &[&str]) -> Run {
@@ -94,8 +93,8 @@ fn one_failing_source_or_guest_does_not_hide_the_others() {
     node.write("var/lib/vm-autoscale/history.db", &"no database".repeat(100));
 
     let guests = guests(&node);
-    assert_eq!(guests[&101]["cpu"]["days_of_data"], "records");
-    assert_eq!(guests[&102]["cpu"]["days_of_data"], "now");
+    assert_eq!(guests[&101]["cpu"]["peak_source"], "records");
+    assert_eq!(guests[&102]["cpu"]["peak_source"], "now");
     assert!(guests[&102]["cpu"]["missing"].to_string().contains("RRD error"), "{guests:?}");
     assert_eq!(guests[&103]["verdict"], "unknown");
 
@@ -218,7 +217,7 @@ fn rrdcached_gives_the_busiest_minute_of_both_formats_without_pvesh() {
     for guest in guests.values() {
         let cpu = &guest["cpu"];
         assert_eq!(
-            [&cpu["peak"], &cpu["days_of_data"]],
+            [&cpu["peak"], &cpu["peak_source"]],
             [&json!(3.0), &json!("records")],
             "{guest}"
         );

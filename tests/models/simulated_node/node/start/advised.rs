@@ -11,10 +11,9 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use vm_autoscale_model::{Cores, Mib};
-use vm_autoscale_options::TargetSize;
 use vm_autoscale_options::advice::deflation;
 use vm_autoscale_options::ladder::DimmLimits;
-use vm_autoscale_options::{Methods, StartNode, StartNodes, VmConfig, advice_for};
+use vm_autoscale_options::{Methods, StartNode, StartNodes, TargetSize, VmConfig, advice_for};
 
 use super::*;
 

@@ -19,9 +19,8 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_options::ladder::DimmLimits;
-use vm_autoscale_plans::Due;
 use vm_autoscale_plans::{
-    HeldMemory, Needed, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare,
+    Due, HeldMemory, Needed, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare,
     memory_at_start,
 };
 use vm_autoscale_preparation::Resize;

@@ -1,9 +1,9 @@
 //! Limits that are a size or a fraction of the configured size.
 
 use super::{Scalar, ValueForm};
-use vm_autoscale_model::{Bound, Percentage};
+use vm_autoscale_model::{LimitValue, Percentage};
 
-impl<T: Scalar> Scalar for Bound<T> {
+impl<T: Scalar> Scalar for LimitValue<T> {
     fn expected() -> String {
         format!("a percentage of the configured size such as 150%, or {}", T::expected())
     }
@@ -40,24 +40,24 @@ impl<T: Scalar> Scalar for Bound<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WrittenLimit<T> {
     /// The limit.
-    pub bound: Bound<T>,
+    pub bound: LimitValue<T>,
     /// The size, if it is a number without a unit.
     pub bare: Option<T>,
 }
 
 impl<T: Scalar + Copy> Scalar for WrittenLimit<T> {
     fn expected() -> String {
-        Bound::<T>::expected()
+        LimitValue::<T>::expected()
     }
 
     fn form() -> ValueForm {
-        Bound::<T>::form()
+        LimitValue::<T>::form()
     }
 
     fn read(text: &str) -> Result<Self, Option<String>> {
-        let bound = Bound::read(text)?;
+        let bound = LimitValue::read(text)?;
         let bare = match bound {
-            Bound::Size(size) if text.bytes().all(|byte| byte.is_ascii_digit()) => Some(size),
+            LimitValue::Size(size) if text.bytes().all(|byte| byte.is_ascii_digit()) => Some(size),
             _ => None,
         };
         Ok(Self { bound, bare })

@@ -59,7 +59,7 @@ impl From<Percentage> for String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "expected a number, or a percentage such as \"150%\"")]
 #[schemars(inline)]
-pub enum Bound<T> {
+pub enum LimitValue<T> {
     /// Cores or MiB.
     Size(T),
     /// A percentage of the guest's own size.
@@ -67,7 +67,7 @@ pub enum Bound<T> {
     Percentage(Percentage),
 }
 
-impl<T: Copy + PartialOrd> Bound<T> {
+impl<T: Copy + PartialOrd> LimitValue<T> {
     /// The limit that the two fields of the settings stand for.
     pub fn join(size: Option<T>, percentage: Option<Percentage>) -> Option<Self> {
         size.map(Self::Size).or(percentage.map(Self::Percentage))
@@ -91,7 +91,7 @@ impl<T: Copy + PartialOrd> Bound<T> {
     }
 }
 
-impl<T: Copy + Into<Amount>> fmt::Display for Bound<T> {
+impl<T: Copy + Into<Amount>> fmt::Display for LimitValue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Size(size) => write!(f, "{}", size.into()),
@@ -125,10 +125,10 @@ impl RelativeLimits {
         fn range<T>(
             min: Option<Percentage>,
             max: Option<Percentage>,
-        ) -> Option<RequestedLimits<Bound<T>>> {
+        ) -> Option<RequestedLimits<LimitValue<T>>> {
             min.or(max).map(|_| RequestedLimits {
-                min: min.map(Bound::Percentage),
-                max: max.map(Bound::Percentage),
+                min: min.map(LimitValue::Percentage),
+                max: max.map(LimitValue::Percentage),
             })
         }
         AdminLimits {
@@ -167,10 +167,10 @@ impl RelativeLimits {
 pub struct AdminLimits {
     /// In cores, or as shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cpu: Option<RequestedLimits<Bound<Cores>>>,
+    pub cpu: Option<RequestedLimits<LimitValue<Cores>>>,
     /// In MiB, or as shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub memory: Option<RequestedLimits<Bound<Mib>>>,
+    pub memory: Option<RequestedLimits<LimitValue<Mib>>>,
     /// The value for `cpu.method`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_method: Option<CpuMethod>,
@@ -207,13 +207,13 @@ impl AdminLimits {
         Self {
             cpu: replaced(
                 self.cpu,
-                Bound::join(own.cpu.min, relative.cpu_min),
-                Bound::join(own.cpu.max, relative.cpu_max),
+                LimitValue::join(own.cpu.min, relative.cpu_min),
+                LimitValue::join(own.cpu.max, relative.cpu_max),
             ),
             memory: replaced(
                 self.memory,
-                Bound::join(own.memory.min, relative.memory_min),
-                Bound::join(own.memory.max, relative.memory_max),
+                LimitValue::join(own.memory.min, relative.memory_min),
+                LimitValue::join(own.memory.max, relative.memory_max),
             ),
             cpu_method: self
                 .cpu_method
