@@ -236,7 +236,7 @@ fn offers(vms: &[VmFindings]) -> String {
         format!(
             "  {} could get {gain}:\n    {}\n",
             counted(guests.len(), "VM"),
-            command_for_each("vm-autoscale prepare", &guests)
+            command_for_each(|vm| format!("vm-autoscale prepare {vm}"), &guests)
         )
     };
     let mut by_gain = BTreeMap::<&Gain, Vec<VmId>>::new();

@@ -10,8 +10,7 @@ use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Actor, Candidate, Chosen, Exclusion, GuestKind, OutcomeCause, Selection, Settings,
-    VmId, order,
+    Actor, Candidate, Chosen, Exclusion, GuestKind, OutcomeCause, Selection, Settings, VmId, order,
 };
 use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::Datacenter;

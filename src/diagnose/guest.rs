@@ -12,6 +12,7 @@ use std::sync::OnceLock;
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted, OwnedConfig};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{
     CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, Mib, NodeName,
     Resource, ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
@@ -137,7 +138,7 @@ fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm:
         Some(ScalingRange { hindrance: None, awaits_test: false, .. }) => {}
         _ => {
             range.awaits_test = true;
-            range.text = range.sentence(vm);
+            range.describe(vm);
         }
     }
 }
@@ -178,6 +179,31 @@ impl<'a> Examination<'a> {
         }
     }
 
+    /// The findings about the next start, unless the agent reports them.
+    fn next_start(&self, found: &Inspection, scaling: &Scaling) -> Vec<String> {
+        let vm = found.vmid;
+        if reports_next_start(self.state, vm) {
+            return Vec::new();
+        }
+        let guest = GuestState {
+            // An unmanaged guest is examined only on request, and then gets the same checks.
+            is_managed: true,
+            runs: found.running,
+            doubts_dimms: scaling.settings.guest_agent == GuestAgentUse::Online,
+        };
+        // The checks of the node report a record that cannot be used.
+        let Ok(Aftermath { mut next_start, .. }) =
+            Aftermath::read(&self.files, self.node, self.here, vm, guest)
+        else {
+            return Vec::new();
+        };
+        // The advice has its own sentence about a VM that does not start.
+        next_start.conflicts.retain(|it| {
+            found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))
+        });
+        next_start.sentences(vm)
+    }
+
     /// Inspects `vm` with the settings that it has, or would have after an opt-in.
     pub(super) async fn examine(&self, vm: VmId) -> VmFindings {
         let Self {
@@ -188,8 +214,8 @@ impl<'a> Examination<'a> {
             state,
             ref files,
             ref account,
-            here,
             node_memory,
+            ..
         } = *self;
         let fallback = VmSettings::default();
         let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
@@ -239,6 +265,7 @@ impl<'a> Examination<'a> {
         let assessment = assess(files, node, settings, vm, found.readings.clone(), || {
             account.get_or_init(|| account_without_daemon(layout, node, settings)).clone()
         });
+        let needed = assessment.as_ref().map(|it| Gain::of(it.inspection())).unwrap_or_default();
         let mut ranges = assessment.map(|it| it.reach.ranges).unwrap_or_default();
         if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
             ranges
@@ -248,34 +275,21 @@ impl<'a> Examination<'a> {
         if config.virtio_mem.is_some() && found.running {
             note_test_of_device(&mut ranges, state.and_then(|state| state.vm(vm)), vm);
         }
-        if settings.exclusion(&candidate).is_some() {
+        // `prepare` refuses an excluded guest.
+        let is_excluded = settings.exclusion(&candidate).is_some();
+        if is_excluded {
             gains.clear();
             ranges.clear();
         }
-        let needs_advice = found.advice.start == Start::NeedsRepair
-            || gains.iter().any(|gain| scaling.demands(gain.resource()));
+        let is_needed = found.advice.start == Start::NeedsRepair
+            || needed.iter().any(|gain| scaling.demands(gain.resource()));
+        let needs_advice = is_needed && !is_excluded;
         let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
         attention.extend(settings.ignored_tag(&candidate).map(|why| why.to_string()));
         attention.extend(state.and_then(|state| small_cache(state, vm)));
         attention.extend(saved_state::warning(layout, &found).await);
         attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
-        let guest = GuestState {
-            // An unmanaged guest is examined only on request, and then gets the same checks.
-            is_managed: true,
-            runs: found.running,
-            doubts_dimms: scaling.settings.guest_agent == GuestAgentUse::Online,
-        };
-        // The checks of the node report a record that cannot be used.
-        if !reports_next_start(state, vm)
-            && let Ok(mut next) =
-                Aftermath::read(files, node, here, vm, guest).map(|it| it.next_start)
-        {
-            // The advice has its own sentence about a VM that does not start.
-            next.conflicts.retain(|it| {
-                found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))
-            });
-            attention.extend(next.sentences(vm));
-        }
+        attention.extend(self.next_start(&found, &scaling));
         VmFindings {
             attention: attention.into_iter().map(of_guest).collect(),
             power_cycle: power_cycle(&found, &ranges).map(of_guest),
@@ -301,9 +315,9 @@ fn small_cache(state: &State, vm: VmId) -> Option<String> {
 
 /// The warning about a guest whose `options` are pending.
 pub(super) fn pending_warning(vm: VmId, kind: GuestKind, options: &[String]) -> String {
-    let tool = kind.program();
+    let command = Remedy::PowerCycle.command(kind, vm).unwrap_or_default();
     format!(
-        "waits for a {}: {}; `{tool} reboot {vm}` applies the pending changes",
+        "waits for a {}: {}; `{command}` applies the pending changes",
         kind.restart(),
         options.join(", ")
     )
@@ -335,19 +349,12 @@ fn warnings(
             && !range.waits_for_power_cycle()
     });
     all.extend(hindrances.clone().map(|range| range.text.clone()));
-    let has_hindrance = |is_it: fn(&Hindrance) -> bool| {
-        hindrances.clone().flat_map(|range| &range.hindrance).any(is_it)
-    };
-    let names_prepare = has_hindrance(|hindrance| {
-        matches!(
-            hindrance,
-            Hindrance::NotPrepared { .. }
-                | Hindrance::PreparationDue
-                | Hindrance::PreparationReverted
-        )
+    let is_named = hindrances.into_iter().any(|range| {
+        matches!(range.remedy, Some(Remedy::Prepare | Remedy::AllowPreparation))
+            || range.hindrance == Some(Hindrance::PreparationDue)
     });
-    if found.advice.start == Start::NeedsRepair || needs_advice && !names_prepare {
-        let command = format!("vm-autoscale prepare {} --yes", found.vmid);
+    if needs_advice && (found.advice.start == Start::NeedsRepair || !is_named) {
+        let command = Remedy::Repair.command(found.kind, found.vmid).unwrap_or_default();
         let unknown = found.advice.not_known.iter();
         let unknown: String = unknown.map(|what| format!("; unknown: {what}")).collect();
         let purpose = match found.advice.start {

@@ -10,6 +10,7 @@ use vm_autoscale_cluster::{
 };
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{
     ConfiguredOptions, Finding, GuestKind, NodeName, Settings, Subject, VmId,
 };
@@ -96,7 +97,8 @@ async fn leftover_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Optio
     let has = reduced_balloon(layout, vm, config).await?;
     let size = config.memory_given();
     Some(format!(
-        "is not managed, but its balloon leaves it only {has} of its {size}: `vm-autoscale release {vm}`"
+        "is not managed, but its balloon leaves it only {has} of its {size}: {step}",
+        step = Remedy::Release.step(config.kind(), vm)
     ))
 }
 

@@ -1,6 +1,8 @@
 //! The state that a failed snapshot with RAM or hibernation leaves in the QEMU of a VM with virtio-mem.
 
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::GuestKind;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_plans::Inspection;
 use vm_autoscale_pve::qmp::{self, SaveStatus};
 
@@ -18,8 +20,6 @@ pub(super) async fn warning(layout: &Layout, found: &Inspection) -> Option<Strin
     };
     has_failed.then(|| {
         format!(
-            "a snapshot with RAM or a hibernation has failed, and QEMU refuses all further snapshots; {unlock}migrate the VM or run \
-             `qm reboot {vm}`"
-        )
+            "a snapshot with RAM or a hibernation has failed, and QEMU refuses all further snapshots; {unlock}migrate the VM or {step}", step = Remedy::PowerCycle.step(GuestKind::Qemu, vm))
     })
 }

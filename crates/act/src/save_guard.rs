@@ -21,6 +21,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
+use vm_autoscale_model::GuestKind;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{Mib, NodeName, VmId};
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::qmp::{self, HeldMonitor, Place, PlugLimit, SaveStatus, Throttle};
@@ -249,7 +251,8 @@ impl VmGuard {
             if qmp::save_status(&socket).await == Ok(SaveStatus::Failed) {
                 tracing::warn!(
                     VMID = vm.get(),
-                    "VM {vm}: its {kind} has failed, and QEMU refuses all further snapshots; migrate the VM or run `qm reboot {vm}`"
+                    "VM {vm}: its {kind} has failed, and QEMU refuses all further snapshots; migrate the VM or {step}",
+                    step = Remedy::PowerCycle.step(GuestKind::Qemu, vm)
                 );
             }
         }

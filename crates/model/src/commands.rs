@@ -5,5 +5,6 @@ pub(crate) mod correction;
 pub mod order;
 pub(crate) mod preparation;
 pub(crate) mod release_warning;
+pub(crate) mod remedy;
 pub(crate) mod resizing;
 pub(crate) mod scaling_range;

@@ -39,6 +39,7 @@ pub use commands::preparation::{
     TerraformLines, Undone,
 };
 pub use commands::release_warning::{ReleaseWarning, Released};
+pub use commands::remedy::Remedy;
 pub use commands::resizing::{GuestReach, LeftOut, Reach, SizesSet};
 pub use commands::scaling_range::{Hindrance, ScalingRange};
 pub use decision::cause::{

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failover::{Failover, MoreGuests};
 use crate::{GuestKind, Mib, Moment, NodeName, Resource, VmId, VmName};
-pub use advice::{GrowthStep, HISTORY_FOR_LESS, NoAdvice, RIGHTSIZE_WATCHED, Resized, Rightsized};
+pub use advice::{HISTORY_FOR_LESS, NoAdvice, RIGHTSIZE_WATCHED, Resized, Rightsized};
 pub use shortage::{MANY_CACHE_MISSES, PressureEvent, PressureKind, is_full};
 
 /// The needs of the guests of one or more nodes.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{Inputs, Inspection, PrepareOrder, Refusal, automatic, ceiling, reach};
 use vm_autoscale_cluster::SharedFiles;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{
     Actor, AdminLimits, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
     GrowthRange, GuestKind, GuestReach, Hindrance, LimitValue, Limits, MemoryAccount, MemoryMethod,
@@ -149,6 +150,11 @@ impl Assessment {
             automatic,
             for_clones,
         })
+    }
+
+    /// The guest with the options that `prepare` would set for its limits.
+    pub fn inspection(&self) -> &Inspection {
+        &self.advised.found
     }
 
     /// The change that the agent has to make by itself.
@@ -308,8 +314,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
             && self.settings.memory.method == MemoryMethod::Dimm;
         if has_failed_dimms {
             let why = format!(
-                "Windows has not used its DIMMs, so the agent has taken memory hotplug back; `vm-autoscale prepare {} --yes` tries again",
-                guest.vm
+                "Windows has not used its DIMMs, so the agent has taken memory hotplug back; to try again, {}",
+                Remedy::Repair.step(GuestKind::Qemu, guest.vm)
             );
             hindrances.push((Resource::Memory, Hindrance::Blocked { why }));
         }

@@ -4,7 +4,7 @@ use crate::assessment::{Advised, Assessment, Automatic, Due};
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
 use vm_autoscale_model::{
     ADD_UDEV_RULE, AdminLimits, CPU_LIMIT_COSTS, CpuMethod, DeflateOnOom, DimmsUndone, GrowthRange,
-    GuestKind, Prepared, Start, VirtioMemChange, VmId, VmSettings, cpu_limit_offer,
+    GuestKind, Prepared, Remedy, Start, VirtioMemChange, VmId, VmSettings,
 };
 use vm_autoscale_options::advice::{DeviceChange, deflation, terraform};
 use vm_autoscale_options::{Advice, Hotplug, VmConfig, read_notes, set_command};
@@ -333,7 +333,7 @@ fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
             format!(
                 "Debian, Ubuntu, Fedora and Alpine leave new vCPUs offline. Run this in the guest: `{ADD_UDEV_RULE}`"
             ),
-            format!("Alternatively, {}.", cpu_limit_offer(vm)),
+            format!("Alternatively, {}.", Remedy::UseCpuLimit.step(GuestKind::Qemu, vm)),
         ],
     }
 }

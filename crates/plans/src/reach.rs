@@ -218,6 +218,7 @@ impl Guest<'_> {
                 && self.next.virtio_mem > Mib::ZERO
                 && self.own.uses(Method::VirtioMem, &self.next),
             hindrance: None,
+            remedy: None,
             needs_attention: false,
             text: String::new(),
         };
@@ -247,7 +248,7 @@ impl Guest<'_> {
             }
             _ => false,
         };
-        range.text = range.sentence(self.found.vmid);
+        range.describe(self.found.vmid);
         if let Some((most, obstacle)) = self.counts_on {
             range.note_node(self.found.vmid, most, obstacle, self.has_own_limits);
         }

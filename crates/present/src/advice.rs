@@ -1,5 +1,6 @@
 //! The advice that a message gives for an [`Event`].
 
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{CommandOutcome, Event, EventKind, GuestKind, Outcome, Problem};
 
 pub fn advice(event: &Event) -> String {
@@ -40,7 +41,7 @@ pub fn advice(event: &Event) -> String {
              killed VM. `journalctl -k` has the report of the OOM killer."
             .to_owned(),
         EventKind::Degraded { what: Problem::Rightsized(_), .. } => {
-            format!("`vm-autoscale rightsize {vm} --undo` restores the previous size; `vm-autoscale report {vm}` shows the shortage.")
+            format!("{step}; `vm-autoscale report {vm}` shows the shortage.", step = Remedy::UndoRightsize.step(GuestKind::Qemu, vm))
         }
         EventKind::Degraded { what: Problem::Failover(_), .. } => {
             "`vm-autoscale report --cluster` shows which guests are affected, and what to do.".to_owned()
@@ -62,12 +63,12 @@ pub fn advice(event: &Event) -> String {
             "`vm-autoscale status --cluster` shows every node with its agent, and every VM.".to_owned()
         }
         EventKind::Weekly(_) => "`vm-autoscale report --cluster` shows every guest.".to_owned(),
-        EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the configured size."),
+        EventKind::Deselected { .. } => format!("{}.", Remedy::Release.step(GuestKind::Qemu, vm)),
         EventKind::Stopped { .. } => {
             "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()
         }
         EventKind::Command(record) if record.is_pending => {
-            format!("run `qm reboot {vm}` when it suits you. A reboot inside the guest does not apply pending options.")
+            format!("{step} when it suits you. A reboot inside the guest does not apply pending options.", step = Remedy::PowerCycle.step(GuestKind::Qemu, vm))
         }
         EventKind::Command(record) if record.outcome == CommandOutcome::Failed => {
             "remove the cause, and run the command again.".to_owned()

@@ -1,5 +1,6 @@
 //! Lines about several guests.
 
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{GuestKind, VmId};
 
 /// Ascending VMIDs as arguments of a command: `105 109-113`.
@@ -12,13 +13,17 @@ pub fn ranges(guests: &[VmId]) -> String {
     runs.collect::<Vec<_>>().join(" ")
 }
 
-/// A shell line that runs `command` once for each of `vms`.
-pub fn command_for_each(command: &str, vms: &[VmId]) -> String {
+/// A shell line that runs the `command` for a VMID once for each of `vms`.
+pub fn command_for_each(command: impl Fn(&str) -> String, vms: &[VmId]) -> String {
     let all = vms.iter().map(VmId::to_string).collect::<Vec<_>>().join(" ");
     match vms {
-        [vm] => format!("{command} {vm}"),
-        _ => format!("for vm in {all}; do {command} $vm; done"),
+        [_] => command(&all),
+        _ => format!("for vm in {all}; do {}; done", command("$vm")),
     }
+}
+
+fn power_cycle(vm: &str) -> String {
+    Remedy::PowerCycle.command(GuestKind::Qemu, vm).unwrap_or_default()
 }
 
 /// The last lines of a command after which the ascending `vms` wait for a power cycle.
@@ -27,13 +32,13 @@ pub fn power_cycle_due(vms: &[VmId]) -> String {
         "A shutdown or a crash applies pending settings too. The agent never reboots.\n\
          A power cycle is due for {}; a reboot inside the guest is not enough:\n  {}\n",
         ranges(vms),
-        command_for_each("qm reboot", vms)
+        command_for_each(power_cycle, vms)
     )
 }
 
 /// The step that comes first on each screen while the ascending `vms` wait for a power cycle.
 pub fn power_cycle_step(vms: &[VmId]) -> Option<String> {
-    let command = command_for_each("qm reboot", vms);
+    let command = command_for_each(power_cycle, vms);
     (!vms.is_empty()).then(|| {
         format!("Run `{command}`: new options wait for a power cycle. A crash applies them too.")
     })

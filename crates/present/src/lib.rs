@@ -2,6 +2,7 @@
 
 mod advice;
 pub mod detail;
+mod growth;
 mod guests;
 mod next_change;
 mod problem;
@@ -11,6 +12,7 @@ mod shortage;
 pub mod weekly;
 
 pub use advice::advice;
+pub use growth::way_to_grow;
 pub use guests::*;
 pub use next_change::*;
 pub use problem::*;

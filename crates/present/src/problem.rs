@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 
-use vm_autoscale_model::report::{GrowthStep, GuestNeed};
+use crate::way_to_grow;
+use vm_autoscale_model::Remedy;
+use vm_autoscale_model::report::GuestNeed;
 use vm_autoscale_model::{
-    Amount, Argv, GuestKind, HostLimits, MemoryLimit, Method, MethodObstacle, Moment, NodeName,
+    Argv, GuestKind, HostLimits, MethodObstacle, Moment, NodeName,
     Reading, Reason, Resource, Verdict, VmId, VmName, command_line, committed_suffix,
-    range_section, sufficient_size,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -92,10 +93,6 @@ pub fn killed_process(at: Moment) -> String {
     )
 }
 
-/// The remedy for a guest that needs more memory than its node can spare.
-pub const FREE_MEMORY_ON_NODE: &str =
-    "migrate a VM, or give other VMs `memory: {min: 50%}` so that they share their idle memory";
-
 /// The remedy for nodes that select different guests.
 const SHARE_SETTINGS: &str = "move `select` and `vms` from /etc/vm-autoscale/config.yaml to /etc/pve/vm-autoscale/config.yaml, which all nodes read";
 
@@ -167,13 +164,9 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
         Reason::NotAutomatic { .. }
         | Reason::Fixed { .. }
         | Reason::NoMethod { .. }
-        | Reason::Unmeasured { .. } => {
-            format!("`vm-autoscale release {vm}` restores the configured size")
-        }
+        | Reason::Unmeasured { .. } => Remedy::Release.step(kind, vm),
         Reason::Paused { .. } => {
-            format!(
-                "`vm-autoscale resume` ends the pause, and `vm-autoscale release {vm}` restores the configured size"
-            )
+            format!("{}, or {}", Remedy::Resume.step(kind, vm), Remedy::Release.step(kind, vm))
         }
         Reason::Locked { .. } | Reason::GuestIgnores { .. } => {
             format!("see `vm-autoscale explain {vm}`")
@@ -201,73 +194,6 @@ pub fn starved_below_maximum(verdict: &Verdict, assessed: Option<&GuestNeed>) ->
     format!("is starved: it uses all of its {resource}, but {reason}; {way}")
 }
 
-/// The step that lets a starved guest grow, in a sentence. It is that of `report`, if the guest is `assessed`.
-pub fn way_to_grow(verdict: &Verdict, assessed: Option<&GuestNeed>) -> String {
-    let kind = assessed.map(|guest| guest.kind);
-    let kind = kind.or(verdict.method.map(Method::guest)).unwrap_or_default();
-    if let Reason::VcpusFollowMemory { limit, .. } = verdict.reason {
-        return way_to_more_memory(limit, assessed);
-    }
-    let is_at_ceiling =
-        matches!(verdict.reason, Reason::AtCeiling { .. } | Reason::AtMax { is_ceiling: true, .. });
-    if is_at_ceiling && matches!(verdict.method, Some(Method::Cores | Method::Limit)) {
-        return "the node has no more capacity".to_owned();
-    }
-    let need = assessed.map(|guest| guest.resource(verdict.resource));
-    if need.is_some_and(|need| need.ceiling_is_pending)
-        && (is_at_ceiling || !matches!(verdict.reason, Reason::AtMax { .. }))
-    {
-        return format!("`qm reboot {}` lets it grow", verdict.vm);
-    }
-    if let Some(need) = need.filter(|need| need.cannot_grow) {
-        let (command, shows) = match need.advised {
-            Some(_) => ("rightsize", "a larger fixed size"),
-            None => ("report", "why it gets no larger size now"),
-        };
-        return format!("`vm-autoscale {command} {}` shows {shows}", verdict.vm);
-    }
-    let assessed = assessed.filter(|guest| guest.resource(verdict.resource).grow_to.is_some());
-    let step = assessed.and_then(GuestNeed::growth_step).unwrap_or_else(|| {
-        let maximum = verdict.allocation.get().map(|has| sufficient_size(kind, has));
-        // A guest that is not at its maximum needs only the preparation.
-        let is_higher = |size: &Amount| match need.and_then(|need| need.maximum) {
-            Some(maximum) => size.value() > maximum,
-            None => need.is_some() || matches!(verdict.reason, Reason::AtMax { .. }),
-        };
-        GrowthStep::Range(maximum.filter(is_higher).into_iter().collect())
-    });
-    let step = growth_step(kind, verdict.vm, &step);
-    let cache = if need.is_some_and(|need| need.may_be_cache) {
-        "; a cache in the guest, such as the ZFS ARC, fills any size, so limit that first"
-    } else {
-        ""
-    };
-    format!("{step} lets it grow{cache}")
-}
-
-fn growth_step(kind: GuestKind, vm: VmId, step: &GrowthStep) -> String {
-    match step {
-        GrowthStep::PowerCycle => format!("`qm reboot {vm}`"),
-        GrowthStep::Range(maximums) => {
-            format!("`{}` in the configuration file", range_section(kind, vm, maximums))
-        }
-    }
-}
-
-/// The step for a guest that gets no more vCPUs because of this `limit` of its memory.
-fn way_to_more_memory(limit: MemoryLimit, assessed: Option<&GuestNeed>) -> String {
-    match (limit, assessed.map(|guest| (guest, guest.growth_step()))) {
-        (MemoryLimit::Node, _) => FREE_MEMORY_ON_NODE.to_owned(),
-        (MemoryLimit::Guest, Some((guest, Some(step)))) => {
-            format!("{} lets it grow", growth_step(guest.kind, guest.vmid, &step))
-        }
-        (MemoryLimit::Guest, Some((guest, None))) if guest.memory.advised.is_some() => {
-            format!("`vm-autoscale rightsize {}` shows a larger fixed size", guest.vmid)
-        }
-        (MemoryLimit::Guest, _) => "give it more memory".to_owned(),
-    }
-}
-
 /// The problem of a guest that is starved within a month after `rightsize` has reduced it; `None` if it is not.
 pub fn rightsize_problem(assessed: &GuestNeed, now: Moment) -> Option<String> {
     let (resource, cut) = *assessed.starved_after_rightsize(now).first()?;
@@ -282,7 +208,8 @@ pub fn rightsize_problem(assessed: &GuestNeed, now: Moment) -> Option<String> {
         format!("is starved of {resource}, and `rightsize` reduced it")
     };
     Some(format!(
-        "the {guest} {what} from {from} to {to}; `vm-autoscale rightsize {vm} --undo` restores the previous size"
+        "the {guest} {what} from {from} to {to}; {step}",
+        step = Remedy::UndoRightsize.step(assessed.kind, vm)
     ))
 }
 

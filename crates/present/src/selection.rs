@@ -1,11 +1,14 @@
 //! The lines about guests that the configuration selects in vain.
 
+use vm_autoscale_model::GuestKind;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{AdminLimits, VmId};
 
 /// The line for a released guest that `select.vms` has, which continues its name.
 pub fn stays_released(vm: VmId) -> String {
     format!(
-        "keeps its size although `select.vms` has it, because it was released. Run `vm-autoscale manage {vm}` to scale it again."
+        "keeps its size although `select.vms` has it, because it was released. {step} to scale it again.",
+        step = Remedy::Manage.sentence(GuestKind::Qemu, vm)
     )
 }
 

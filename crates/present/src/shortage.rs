@@ -1,5 +1,6 @@
 //! The warning about a guest that has lacked memory or lost a program.
 
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{GuestKind, Mib, Moment, NodeObstacle, VmId, counted};
 
 /// One episode in which a guest had too little memory.
@@ -64,7 +65,7 @@ impl Shortage {
                 format!("take the step that `vm-autoscale doctor {vm}` names for that VM"),
             ),
             ShortageCause::Node(obstacle) => {
-                ("the node had no more to spare".to_owned(), obstacle.step())
+                ("the node had no more to spare".to_owned(), obstacle.remedy().step(kind, vm))
             }
             ShortageCause::TakenBack => (
                 "other guests needed their configured memory".to_owned(),
@@ -75,7 +76,7 @@ impl Shortage {
                 "migrate it when no large job is due".to_owned(),
             ),
             ShortageCause::Pause => {
-                ("the agent was paused".to_owned(), "run `vm-autoscale resume`".to_owned())
+                ("the agent was paused".to_owned(), Remedy::Resume.step(kind, vm))
             }
             ShortageCause::Guest { why, step } => (why.clone(), step.clone()),
             ShortageCause::Speed => {

@@ -8,9 +8,9 @@ use super::judge::{Observed, Sizes};
 use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::report::{
-    GrowthStep, GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, Rightsized,
-    SizeVerdict,
+    GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, Rightsized, SizeVerdict,
 };
 use vm_autoscale_model::{
     CONFIG_FILE, Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power,
@@ -372,10 +372,11 @@ fn next_commands(
         next.push(NextCommand { command, effect });
     };
     let own = |command: &str| format!("vm-autoscale {command} {id}");
+    let command_of = |remedy: Remedy| remedy.command(guest.kind, id).unwrap_or_default();
 
     if !guest.starved_after_rightsize(now).is_empty() {
         offer(
-            own("rightsize") + " --undo",
+            command_of(Remedy::UndoRightsize),
             "The guest needs more than rightsize gave it. Restore the previous size",
         );
     }
@@ -383,7 +384,7 @@ fn next_commands(
         && let Some(command) = guest.grow_command()
     {
         let effect = match guest.growth_step() {
-            Some(GrowthStep::Range(maximums)) => {
+            Some(Remedy::Range { maximums }) => {
                 let select = if guest.managed {
                     String::new()
                 } else {
@@ -408,7 +409,10 @@ fn next_commands(
         && guest.excess() > Mib::ZERO
         && shrinks_live(guest, config)
     {
-        offer(own("manage"), "Let the agent reclaim unused memory when the node runs low");
+        offer(
+            command_of(Remedy::Manage),
+            "Let the agent reclaim unused memory when the node runs low",
+        );
     }
     if is_vm && guest.memory.peak.is_none() {
         if config.has_balloon() {

@@ -3,12 +3,12 @@
 use strum::VariantArray;
 
 use super::judge::{IDLE_CORES, TIGHT};
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::report::{
     GuestNeed, NeedReport, NoAdvice, PeakSource, PressureEvent, PressureKind, ResourceNeed,
     SizeVerdict,
 };
 use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Resource, counted};
-use vm_autoscale_present::FREE_MEMORY_ON_NODE;
 
 /// The most starved guests that the summary names.
 const NAMED: usize = 3;
@@ -67,8 +67,10 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     lines.extend(report.guests.iter().filter_map(|guest| {
         guest.starved_after_rightsize(report.at).first()?;
         Some(format!(
-            "{} {} needs more than rightsize gave it: `vm-autoscale rightsize {1} --undo`",
-            guest.kind, guest.vmid
+            "{} {} needs more than rightsize gave it: `{}`",
+            guest.kind,
+            guest.vmid,
+            Remedy::UndoRightsize.command(guest.kind, guest.vmid)?
         ))
     }));
     let tight = report.guests.iter().filter(|guest| {
@@ -162,7 +164,7 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
             }
             lines.extend(need.pressure_events.iter().map(|it| pressure_event(resource, it)));
             if need.has_lasting(PressureKind::NodeMemoryLimit) {
-                lines.push(FREE_MEMORY_ON_NODE.to_owned());
+                lines.push(Remedy::ShareMemory.step(GuestKind::Qemu, "VMID"));
             }
             if need.verdict == SizeVerdict::Idle {
                 lines.push(format!("nearly always below {IDLE_CORES} cores"));

@@ -44,6 +44,7 @@ mod play;
 mod prepared_starts;
 mod prometheus;
 mod random;
+mod remedies;
 mod report;
 mod restraint;
 mod saves;

@@ -1,6 +1,5 @@
 //! The routes of the cluster as a whole.
 
-
 use super::node::PauseBody;
 use crate::answer::{ApiProblem, ReleaseRequested};
 use crate::call::Call;

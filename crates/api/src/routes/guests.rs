@@ -16,9 +16,7 @@ use crate::peers::{Missing, Verbatim};
 use crate::response::{ApiResult, data, encode};
 use crate::route::{Needs, Output, Route};
 use crate::{fields, peers};
-use vm_autoscale_model::{
-    Command, EventKind, NodeName, Reason, VmId, order,
-};
+use vm_autoscale_model::{Command, EventKind, NodeName, Reason, VmId, order};
 use vm_autoscale_record::events::VmWithChanges;
 use vm_autoscale_record::{State, VmState, events};
 

@@ -1,6 +1,7 @@
 //! The text of `manage`: what each guest can reach, and what is left to do.
 
 use crate::Managed;
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{Hindrance, ScalingRange, VmId};
 use vm_autoscale_present::ranges;
 
@@ -13,7 +14,10 @@ pub fn text(managed: &Managed) -> String {
     text.extend(notes.map(|note| format!("  {note}\n")));
     let names_reboot = managed.reach.ranges.iter().any(ScalingRange::waits_for_power_cycle);
     if is_pending(managed) && !names_reboot {
-        text += &format!("  The new options wait for a power cycle. Run `qm reboot {vm}`.\n");
+        text += &format!(
+            "  The new options wait for a power cycle. {step}.\n",
+            step = Remedy::PowerCycle.sentence(managed.kind, vm)
+        );
     }
     text + &undo(std::slice::from_ref(managed))
 }

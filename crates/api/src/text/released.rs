@@ -1,5 +1,6 @@
 //! The text of `release`.
 
+use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{Prepared, Released};
 
 /// Adds the result of the undo of `prepare` that has followed the release.
@@ -10,7 +11,10 @@ pub fn add_undo(released: &mut Released, undo: Result<Prepared, String>) {
             released.notes.clear();
             if prepared.done && !prepared.pending.is_empty() {
                 let vm = released.vmid;
-                released.notes.push(format!("the VM runs with its prepared options until a power cycle: run `qm reboot {vm}`"));
+                released.notes.push(format!(
+                    "the VM runs with its prepared options until a power cycle: {step}",
+                    step = Remedy::PowerCycle.step(released.kind, vm)
+                ));
             }
             released.attention.extend(prepared.warnings);
             released.undone = prepared.undone;

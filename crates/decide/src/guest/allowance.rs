@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Amount, Change, GuestKind, Method, Mib, Mode, Moment, Outlook, Reason,
-    Resource, Size, VmId, VmName, VmView,
+    Amount, Change, GuestKind, Method, Mib, Mode, Moment, Outlook, Reason, Resource, Size, VmId,
+    VmName, VmView,
 };
 
 use super::adjustment::{Adjustment, is_held_below};

@@ -1,5 +1,7 @@
 //! The change of a preparation that the agent makes without a new limit or a command.
 
+use crate::GuestKind;
+use crate::Remedy;
 use crate::{Mib, VmId};
 
 /// Memory hotplug is taken back, because Windows does not use its DIMMs.
@@ -14,7 +16,8 @@ impl DimmsUndone {
     pub fn sentence(self, vm: VmId) -> String {
         let has = self.has;
         format!(
-            "Windows does not use its DIMMs, and has only {has}. The undo of its memory hotplug is pending; run `qm reboot {vm}`"
+            "Windows does not use its DIMMs, and has only {has}. The undo of its memory hotplug is pending; {step}",
+            step = Remedy::PowerCycle.step(GuestKind::Qemu, vm)
         )
     }
 }

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Remedy;
 use crate::{AmbiguousLimit, Mib, NodeObstacle, Resource, VmId};
 
 /// The requested and the reachable range of one resource, in cores or MiB.
@@ -31,6 +32,9 @@ pub struct ScalingRange {
     pub awaits_test: bool,
     /// What separates the two ranges.
     pub hindrance: Option<Hindrance>,
+    /// The step that removes the hindrance, if the admin has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<Remedy>,
     /// Whether somebody should act.
     pub needs_attention: bool,
     /// All of this in one line, with the step that removes the hindrance.
@@ -97,6 +101,34 @@ pub enum Hindrance {
 }
 
 impl ScalingRange {
+    /// Derives the remedy and the text of the guest `vm` from the other fields.
+    pub fn describe(&mut self, vm: VmId) {
+        self.remedy = self.hindrance.as_ref().and_then(|it| self.remedy_for(it));
+        self.text = self.sentence(vm);
+    }
+
+    fn remedy_for(&self, hindrance: &Hindrance) -> Option<Remedy> {
+        Some(match hindrance {
+            Hindrance::NotPrepared { is_prepare_set: false, .. } | Hindrance::FixedCores => {
+                Remedy::AllowPreparation
+            }
+            Hindrance::NotPrepared { .. } | Hindrance::PreparationReverted => Remedy::Prepare,
+            Hindrance::PowerCycle { .. } => Remedy::PowerCycle,
+            Hindrance::OfflineVcpus if self.needs_udev_rule => Remedy::AddUdevRule,
+            Hindrance::OfflineVcpus | Hindrance::NeedsCpuLimit => Remedy::UseCpuLimit,
+            Hindrance::MaxBelowSize => Remedy::RaiseMaximum { resource: self.resource },
+            Hindrance::CeilingTooHigh => Remedy::LowerCeiling,
+            Hindrance::NodeLacksMemory { obstacle, .. } => obstacle.remedy(),
+            Hindrance::NotAutomatic => Remedy::Apply,
+            Hindrance::UnusedVirtioMem { .. } => Remedy::UseBalloon,
+            Hindrance::PreparationDue
+            | Hindrance::MethodOff
+            | Hindrance::AmbiguousLimit { .. }
+            | Hindrance::Blocked { .. }
+            | Hindrance::Unknown { .. } => return None,
+        })
+    }
+
     /// The memory that the guest can count on, if only the node can keep it from its maximum.
     pub fn counts_on(&self) -> Option<Mib> {
         let most = match self.hindrance {
@@ -118,7 +150,7 @@ impl ScalingRange {
         if hindrance != self.hindrance {
             self.needs_attention = hindrance.is_some() && has_own_limits;
             self.hindrance = hindrance;
-            self.text = self.sentence(vm);
+            self.describe(vm);
         }
     }
 
@@ -127,7 +159,7 @@ impl ScalingRange {
         if let Some(Hindrance::NodeLacksMemory { obstacle, .. }) = &mut self.hindrance
             && obstacle.auto_ballooned.take_if(|other| !sees(*other)).is_some()
         {
-            self.text = self.sentence(vm);
+            self.describe(vm);
         }
     }
 
@@ -140,7 +172,7 @@ impl ScalingRange {
             self.hindrance = Some(Hindrance::OfflineVcpus);
             self.needs_udev_rule = !is_windows;
             self.needs_attention = true;
-            self.text = self.sentence(vm);
+            self.describe(vm);
         }
     }
 }

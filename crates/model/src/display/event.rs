@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{counted, span};
+use crate::Remedy;
 use crate::failover::FailoverRisk;
 use crate::{
     Command, CommandOutcome, CommandRecord, Day, Event, EventKind, GuestKind, Problem, ProblemEnd,
@@ -139,7 +140,11 @@ impl fmt::Display for Sentence<'_> {
 
             // Commands and the configuration.
             EventKind::Command(record) if record.is_pending => {
-                write!(f, "{record}; waits for a power cycle (`qm reboot {vmid}`)")
+                write!(
+                    f,
+                    "{record}; waits for a power cycle (`{command}`)",
+                    command = Remedy::PowerCycle.command(self.1, &vmid).unwrap_or_default()
+                )
             }
             EventKind::Command(record) => record.fmt(f),
             EventKind::ConfigLoaded { what } => write!(f, "configuration loaded: {what}"),

@@ -22,7 +22,7 @@ mod weekly;
 
 pub use reason::{Tone, committed_suffix};
 pub use text::{counted, remaining, span};
-pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, VCPU_SLOTS_COST, cpu_limit_offer, offline_vcpus};
+pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, VCPU_SLOTS_COST, offline_vcpus};
 pub use virtio_mem::VIRTIO_MEM_COSTS;
 pub use way_to_a_range::{CONFIG_FILE, how_to_begin, range_command, range_section};
 pub use weekly::rounded_memory;

@@ -1,13 +1,13 @@
 //! The line about the range of one resource.
 
-use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
 use crate::{
     AmbiguousLimit, FixedBy, Hindrance, NodeObstacle, Reason, Resource, ScalingRange, VmId,
 };
+use crate::{GuestKind, Remedy};
 
 impl ScalingRange {
     /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"
-    pub fn sentence(&self, vm: VmId) -> String {
+    pub(crate) fn sentence(&self, vm: VmId) -> String {
         let resource = self.resource;
         let key = resource.key();
         let [size, max] = [self.size, self.max].map(|value| resource.amount(value));
@@ -16,76 +16,68 @@ impl ScalingRange {
         };
         let reach = self.shortfall();
         let gain = |then: f64| {
-            if self.most < then && then < self.max {
+            if then <= self.most && then < self.max && resource == Resource::Memory {
+                ", so that the agent can measure it; that does not let it grow yet".to_owned()
+            } else if self.most < then && then < self.max {
                 format!(" to reach {}", resource.amount(then))
             } else {
                 String::new()
             }
         };
-        let prepare = format!("`vm-autoscale manage {vm} --prepare`");
+        // No step for a range of a container depends on its kind.
+        let remedy = self.remedy.as_ref();
+        let step = remedy.map(|it| it.step(GuestKind::Qemu, vm)).unwrap_or_default();
+        let next = remedy.map(|it| it.sentence(GuestKind::Qemu, vm)).unwrap_or_default();
         match hindrance {
-            Hindrance::NotPrepared { then, is_prepare_set } => {
-                let step = if *is_prepare_set {
-                    format!("Run {prepare}")
-                } else {
-                    "Set `prepare: true` for it".to_owned()
-                };
-                format!("{reach}. {step}, then power-cycle the VM{}.", gain(*then))
+            Hindrance::NotPrepared { then, .. } => {
+                format!("{reach}. {next}, then power-cycle the VM{}.", gain(*then))
             }
             Hindrance::PreparationDue => {
                 format!("{reach}. The running agent prepares the VM as soon as it may change it.")
             }
             Hindrance::PreparationReverted => format!(
                 "{resource} is no longer prepared for the {max} that you allow. The agent does not overrule an undo, Revert, or a tool that keeps taking \
-                 its options back. Run {prepare}, or remove `prepare: true`."
+     its options back. {next}, or remove `prepare: true`."
             ),
-            Hindrance::PowerCycle { then } => {
-                format!("{reach}. Run `qm reboot {vm}`{}.", gain(*then))
-            }
+            Hindrance::PowerCycle { then } => format!("{reach}. {next}{}.", gain(*then)),
             Hindrance::OfflineVcpus => {
                 let keeps = if self.shrinks_always && self.min < self.size {
                     ", so the agent takes none away"
                 } else {
                     ""
                 };
-                let step = if self.needs_udev_rule {
-                    format!("Run this in the guest: `{ADD_UDEV_RULE}`")
-                } else {
-                    format!("{}.", cpu_limit_offer(vm))
-                };
-                format!("{reach}: the guest leaves new vCPUs offline{keeps}. {step}")
+                // A full stop would be copied with the line for the guest.
+                let end = if self.needs_udev_rule { "" } else { "." };
+                format!("{reach}: the guest leaves new vCPUs offline{keeps}. {next}{end}")
             }
             Hindrance::NeedsCpuLimit => {
-                format!("{reach}: Proxmox VE plugs vCPUs only into Linux. {}.", cpu_limit_offer(vm))
+                format!("{reach}: Proxmox VE plugs vCPUs only into Linux. {next}.")
             }
-            Hindrance::FixedCores => {
-                format!("{reach}. Set `prepare: true` to let its cores follow cpu.max.")
-            }
+            Hindrance::FixedCores => format!("{reach}. {next}, so that its cores follow cpu.max."),
             Hindrance::MaxBelowSize => format!(
                 "{resource} has a maximum of {max}, below the configured {size}, so the agent takes {resource} away, and does not \
-                 return it under load. If you meant growth, raise {key}.max, for example to 200%."
+     return it under load. If you meant growth, {step}."
             ),
             Hindrance::CeilingTooHigh => format!(
                 "{resource} has a ceiling that no longer fits this node: the VM can take so much without asking, at a boot or by \
-                 deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or lower the ceiling with `qm set {vm} --memory MIB`."
+     deflate-on-oom, that the node's OOM killer ends a guest. {next}."
             ),
             Hindrance::NodeLacksMemory { most, obstacle } => {
                 let most = resource.amount(*most);
                 let cause = obstacle.cause();
-                let step = obstacle.step();
                 format!(
                     "{resource} can count on {most} of the {max} that you allow, because {cause}. To get more, {step}."
                 )
             }
-            Hindrance::NotAutomatic => format!(
-                "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
-            ),
+            Hindrance::NotAutomatic => {
+                format!("{resource} changes only when you {step}: the mode is not auto.")
+            }
             Hindrance::MethodOff => format!("{resource} stays at {size}: {key}.method is off."),
             Hindrance::AmbiguousLimit { limit } => {
                 format!("{resource} stays at {size}: {}.", limit.sentence(resource))
             }
             Hindrance::UnusedVirtioMem { why } => {
-                format!("{reach}: {why}. `memory.method: balloon` works without that.")
+                format!("{reach}: {why}. {next}.")
             }
             Hindrance::Blocked { why } => format!("{reach}: {why}."),
             Hindrance::Unknown { why } => {
@@ -190,22 +182,20 @@ impl ScalingRange {
 }
 
 impl NodeObstacle {
-    /// Why the node grants no more memory.
+    /// The step with which the node grants more.
+    pub fn remedy(self) -> Remedy {
+        match self.auto_ballooned {
+            Some(vmid) => Remedy::EndAutoBallooning { vmid },
+            None if self.has_vms_without_range => Remedy::ShareMemory,
+            None => Remedy::FreeMemory,
+        }
+    }
+
+    /// Why it grants no more.
     pub fn cause(self) -> String {
         match self.auto_ballooned {
             Some(vm) => format!("Proxmox VE would shrink VM {vm} on a fuller node"),
             None => "the node has no more to spare".to_owned(),
-        }
-    }
-
-    /// The step with which it grants more.
-    pub fn step(self) -> String {
-        match self.auto_ballooned {
-            Some(vm) => format!("select VM {vm} and give it `memory: {{min: 50%}}`, or turn its auto-ballooning off with `qm set {vm} --delete balloon`"),
-            None if self.has_vms_without_range => {
-                "select the other VMs and give them `memory: {min: 50%}`, so that they share their idle memory, or migrate a VM".to_owned()
-            }
-            None => "migrate a VM, give one a smaller size, or raise the limits under `host`".to_owned(),
         }
     }
 }

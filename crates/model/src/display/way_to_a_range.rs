@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::{Amount, GuestKind, Mib, Resource, VmId};
+use crate::{Amount, GuestKind, Mib, Resource};
 
 /// The file that works on a single node and in a cluster.
 pub const CONFIG_FILE: &str = "/etc/pve/vm-autoscale/config.yaml";
@@ -16,7 +16,7 @@ pub fn how_to_begin(vm: impl Display) -> String {
 }
 
 /// The section that lets a guest grow to `maximums`: `vms: {117: {prepare: true, cpu: {max: 4}, memory: {max: 6GiB}}}`.
-pub fn range_section(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
+pub fn range_section(kind: GuestKind, vm: impl Display, maximums: &[Amount]) -> String {
     let prepare = needs_preparation(kind, maximums).then(|| "prepare: true".to_owned());
     let limit = |maximum: &Amount| {
         format!("{}: {{max: {}}}", maximum.resource().key(), as_written(*maximum))
@@ -26,7 +26,7 @@ pub fn range_section(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
 }
 
 /// The command that does the same without the file: `vm-autoscale manage 117 --max-cpu 4 --max-memory 6GiB --prepare`.
-pub fn range_command(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
+pub fn range_command(kind: GuestKind, vm: impl Display, maximums: &[Amount]) -> String {
     let flag =
         |maximum: &Amount| format!(" --max-{} {}", maximum.resource().key(), as_written(*maximum));
     let flags: String = maximums.iter().map(flag).collect();

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GuestNeed, PressureKind, ResourceNeed, SizeVerdict, is_full};
-use crate::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource, range_command};
+use crate::Remedy;
+use crate::{ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource};
 
 /// The days of data that a smaller size needs. A day misses the peaks of the other days of the week.
 pub const HISTORY_FOR_LESS: Duration = Duration::from_secs(7 * 86_400);
@@ -130,7 +131,7 @@ impl GuestNeed {
     }
 
     /// The step that lets the guest grow to the `grow_to` of its resources; `None` if it has none.
-    pub fn growth_step(&self) -> Option<GrowthStep> {
+    pub fn growth_step(&self) -> Option<Remedy> {
         self.cpu.grow_to.or(self.memory.grow_to)?;
         // A maximum that is high enough stays where it is set: a flag would override later edits of the file.
         let higher = |resource: Resource| {
@@ -144,23 +145,13 @@ impl GuestNeed {
         let mut wanting =
             [&self.cpu, &self.memory].into_iter().filter(|need| need.grow_to.is_some());
         if maximums.is_empty() && wanting.all(|need| need.ceiling_is_pending) {
-            return Some(GrowthStep::PowerCycle);
+            return Some(Remedy::PowerCycle);
         }
-        Some(GrowthStep::Range(maximums))
+        Some(Remedy::Range { maximums })
     }
 
     /// That step as a command.
     pub fn grow_command(&self) -> Option<String> {
-        Some(match self.growth_step()? {
-            GrowthStep::PowerCycle => format!("qm reboot {}", self.vmid),
-            GrowthStep::Range(maximums) => range_command(self.kind, self.vmid, &maximums),
-        })
+        self.growth_step()?.command(self.kind, self.vmid)
     }
-}
-/// What a guest lacks to grow.
-#[derive(Debug, Clone, PartialEq)]
-pub enum GrowthStep {
-    PowerCycle,
-    /// A preparation, with these higher maximums.
-    Range(Vec<Amount>),
 }

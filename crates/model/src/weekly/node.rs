@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     GrownGuest, MOST_STARVED, OversizedGuest, ScaleUps, SpareMemory, StarvedGuest, WEEK, WeekGuest,
 };
+use crate::Remedy;
 use crate::report::{GuestNeed, NeedReport, NoAdvice, PressureEvent, PressureKind};
 use crate::{Event, EventKind, Format, Mib, Moment, NodeName, Reason, Resource, Stored, VmId};
 
@@ -136,13 +137,10 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
     }
     let all = || Resource::ALL.into_iter().flat_map(pressure_events);
     let vm = guest.vmid;
-    let next = match guest.grow_command() {
-        _ if !guest.starved_after_rightsize(now).is_empty() => {
-            format!("vm-autoscale rightsize {vm} --undo")
-        }
-        Some(command) => command,
-        None => format!("vm-autoscale report {vm}"),
-    };
+    let is_cut = !guest.starved_after_rightsize(now).is_empty();
+    let remedy = if is_cut { Some(Remedy::UndoRightsize) } else { guest.growth_step() };
+    let next = remedy.and_then(|it| it.command(guest.kind, vm));
+    let next = next.unwrap_or_else(|| format!("vm-autoscale report {vm}"));
     Some(StarvedGuest {
         guest: named(guest),
         resources,

@@ -402,7 +402,7 @@ fn the_alert_for_a_starved_guest_has_the_line_of_the_report() {
     });
     let lines = life.live(90, |_| {}).concat();
     assert!(
-        lines.contains("`vms: {101: {prepare: true, memory: {max: 6GiB}}}` in the configuration file lets it grow"),
+        lines.contains("add `vms: {101: {prepare: true, memory: {max: 6GiB}}}` to /etc/"),
         "{lines}"
     );
 }

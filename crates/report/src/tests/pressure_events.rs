@@ -170,7 +170,7 @@ fn a_pending_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
     assert_eq!(
         problem(30).unwrap(),
         "the VM is starved of memory, and `rightsize` reduced it from 16 GiB to 8 GiB; \
-         `vm-autoscale rightsize 101 --undo` restores the previous size"
+         run `vm-autoscale rightsize 101 --undo` to restore the previous size"
     );
     assert_eq!(problem(32), None);
 }
