@@ -146,6 +146,7 @@ pub(super) fn state() -> State {
             since: ago(3600),
             check_interval: Duration::from_secs(5),
             config_rejected: None,
+            config_modified: None,
             profiles: vec!["default".to_owned()],
             channels: Vec::new(),
         },

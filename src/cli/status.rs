@@ -15,7 +15,7 @@ use super::{
     CommandResult, Exit, Failure, agent, ended, print_stderr, samples, sleep, status_agent,
     status_cluster, write,
 };
-use crate::diagnose::{holds, inactivity_reason};
+use crate::diagnose::{holds, inactivity_reason, unread_edit};
 use vm_autoscale_cluster::pause;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NodeMemory, clock};
@@ -97,7 +97,8 @@ fn write_screen(
             WIDE.. => samples::last_day(layout, state),
             _ => LastDay::new(),
         };
-        let mut text = screen(state, clock::now(), width, &last_day);
+        let mut text = unread_edit(layout, state).map(|line| line + "\n").unwrap_or_default();
+        text += &screen(state, clock::now(), width, &last_day);
         text.extend(merged_by_ksm(layout));
         text
     })

@@ -14,7 +14,7 @@ use crate::commands::Reread;
 use vm_autoscale_cluster::{self as cluster, FilesError, Mounted, SharedSettings};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{CONFIG_FILE, Hook, Pause, Settings};
+use vm_autoscale_model::{Hook, Moment, Pause, Settings};
 use vm_autoscale_notify as notify;
 use vm_autoscale_present::detail;
 
@@ -38,6 +38,8 @@ pub(super) struct Configuration {
     pub(super) rejected: Option<String>,
     /// The pause that is active while the settings of the cluster are unknown.
     pub(super) hold: Option<Pause>,
+    /// The time of the last change of the node's own file when it was read.
+    pub(super) modified: Option<Moment>,
     known: SharedSettings,
     watcher: Job<Result<Option<String>, FilesError>>,
     /// When the next check of the cluster's file is due.
@@ -68,6 +70,7 @@ impl Configuration {
             notify: notify::Settings::default(),
             rejected: None,
             hold: None,
+            modified: None,
             known,
             watcher,
             next_read: Instant::now(),
@@ -143,7 +146,7 @@ impl Configuration {
                     tracing::warn!("{warning}");
                 }
                 if let Some(first) = active.loaded.overridden.first() {
-                    tracing::info!("{CONFIG_FILE}:{first}");
+                    tracing::info!("/etc/pve/{}:{first}", cluster::CONFIG);
                 }
                 self.settings = Arc::new(active.loaded.settings);
                 self.digest = cluster::digest(&self.settings);
@@ -151,6 +154,7 @@ impl Configuration {
                 self.notify = active.loaded.notify;
                 self.rejected = active.rejected.map(|error| error.to_string());
                 self.hold = active.hold;
+                self.modified = active.modified;
                 if self.rejected.is_none() && self.keeps {
                     self.keep_known();
                 }

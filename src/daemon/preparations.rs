@@ -107,7 +107,7 @@ fn log_notes(ranges: &mut Ranges, vm: VmId, prepared: &Prepared) {
     let of_slots = format!("With vCPU slots in args, {VCPU_SLOTS_COST}.");
     let is_news = prepared.vcpu_slots.is_some() && ranges.logged.is_new(&of_slots);
     let price = price.or(is_news.then_some(of_slots));
-    let is_new = |note: &&String| prepared.done && ranges.is_new_note(vm, note);
+    let is_new = |note: &&String| prepared.done && ranges.is_new_note(note);
     let notes = prepared.notes.iter().filter(is_new).cloned();
     let notes: Vec<String> = notes.chain(unknown).chain(price).collect();
     if !notes.is_empty() {

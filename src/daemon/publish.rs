@@ -119,6 +119,7 @@ mod tests {
             since: NOW,
             check_interval: Duration::from_secs(1),
             config_rejected: None,
+            config_modified: None,
             profiles: Vec::new(),
             channels: Vec::new(),
             figures: Figures::default(),

@@ -360,6 +360,7 @@ impl Records {
             since: process.started,
             check_interval: config.settings.check_interval,
             config_rejected: config.rejected.clone(),
+            config_modified: config.modified,
             profiles: config.settings.profiles.keys().cloned().collect(),
             channels: config.notify.channels.keys().cloned().collect(),
             figures,

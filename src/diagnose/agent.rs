@@ -1,8 +1,12 @@
 //! The checks of the daemon, from its state.
 
 use super::failed;
+use vm_autoscale_cluster::own_file_modified;
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Resource, Subject, VmId, span};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::{
+    CONFIG_FILE, Finding, GuestKind, Moment, Problem, Resource, Subject, VmId, span,
+};
 use vm_autoscale_present::ranges;
 use vm_autoscale_pve::health::Check;
 use vm_autoscale_record::{State, VmState};
@@ -25,6 +29,14 @@ format!(
             "The agent hangs: it has decided nothing for {age} (`systemctl restart vm-autoscale`)."
         )
 })
+}
+
+/// The warning about an edit of the node's file that the running agent has not read.
+pub(crate) fn unread_edit(layout: &Layout, state: &State) -> Option<String> {
+    let is_edited = state.agent.config_modified? != own_file_modified(layout)?;
+    (is_edited && state.agent.config_rejected.is_none() && state.has_process()).then(|| {
+        format!("{CONFIG_FILE} has changed since the agent read it. Run `systemctl reload vm-autoscale`.")
+    })
 }
 
 /// The pause, and the releases that are not finished: the agent does not change these VMs.

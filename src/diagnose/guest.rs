@@ -12,10 +12,9 @@ use std::sync::OnceLock;
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted, OwnedConfig};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{
     CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, Mib, NodeName,
-    Resource, ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
+    Remedy, Resource, ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_options::{StartNode, VmConfig};
 use vm_autoscale_plans::Inspection;

@@ -10,9 +10,8 @@ use vm_autoscale_cluster::{
 };
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
-use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{
-    ConfiguredOptions, Finding, GuestKind, NodeName, Settings, Subject, VmId,
+    ConfiguredOptions, Finding, GuestKind, NodeName, Remedy, Settings, Subject, VmId,
 };
 use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_options::VmConfig;

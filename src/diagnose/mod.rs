@@ -18,7 +18,7 @@ mod secrets;
 mod tagged;
 mod unused;
 
-pub(crate) use agent::{holds, inactivity_reason, starved_unmanaged};
+pub(crate) use agent::{holds, inactivity_reason, starved_unmanaged, unread_edit};
 pub(crate) use guest::{VmFindings, guest_ranges};
 pub(crate) use maximums::{exceeded_maximums, measure};
 pub(crate) use opt_in::unknown_profile;

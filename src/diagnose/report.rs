@@ -95,6 +95,8 @@ impl DoctorReport {
 
         // Check the agent, then the node (unless one VM was requested), then each VM.
         let (mut checks, mut attention, troubled) = check_agent(state.clone(), only);
+        let edit = state.as_ref().ok().and_then(|state| super::unread_edit(layout, state));
+        attention.extend(edit.map(|text| Finding::new(Subject::Node, text)));
         checks.extend(unread.into_iter().map(|why| failed(Subject::Unknown, why)));
         let mut notes = Vec::new();
         if only.is_none() {

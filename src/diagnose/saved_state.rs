@@ -1,8 +1,7 @@
 //! The state that a failed snapshot with RAM or hibernation leaves in the QEMU of a VM with virtio-mem.
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::GuestKind;
-use vm_autoscale_model::Remedy;
+use vm_autoscale_model::{GuestKind, Remedy};
 use vm_autoscale_plans::Inspection;
 use vm_autoscale_pve::qmp::{self, SaveStatus};
 

@@ -43,7 +43,7 @@ runs, but manages no guest yet. This machine is not touched.
   load                           the load and the size of each guest
   qm config 101                  Proxmox VE's own commands: qm, pct, pvesh
 
-The agent's configuration: $PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml
+The agent's configuration: $PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
                            (`systemctl reload vm-autoscale` after a change)
 The agent's journal:       $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
 `exit` ends everything. `pve-sim play --page` also serves the web page.

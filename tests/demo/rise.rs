@@ -117,7 +117,7 @@ fn load(cores: f64, memory_mib: Curve) -> Load {
 impl Rise<'_> {
     /// Writes the file, and does the power cycle that the journal asks for.
     async fn prepare(&mut self) -> Result<()> {
-        self.command("cat /etc/pve/vm-autoscale/config.yaml");
+        self.command("cat /etc/vm-autoscale/config.yaml");
         self.events.extend(FILE.lines().map(str::to_owned));
         self.command("systemctl reload vm-autoscale");
         self.testbed.configure(FILE)?;
@@ -189,6 +189,10 @@ impl Rise<'_> {
         let picture =
             self.picture(if self.began.is_some() { LINES_BELOW } else { 2 * LINES_BELOW });
         self.screen.draw(&picture);
+        ensure!(
+            vm.oom_kills == 0,
+            "the guest's OOM killer has ended a program, because the VM did not grow in time; a busy computer can cause that:\n{picture}"
+        );
         ensure!(since.elapsed() < PATIENCE, "the VM was not scaled:\n{picture}");
         Ok(vm)
     }

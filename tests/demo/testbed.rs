@@ -87,7 +87,7 @@ impl Testbed {
 
     /// Replaces the agent's configuration, and reloads it.
     pub(crate) fn configure(&self, text: &str) -> Result<()> {
-        write(&self.path("etc/pve/vm-autoscale/config.yaml"), text)?;
+        write(&self.path("etc/vm-autoscale/config.yaml"), text)?;
         let agent = self.agent.id().context("the agent has ended")?;
         Ok(kill(Pid::from_raw(agent.try_into()?), Signal::SIGHUP)?)
     }

@@ -21,9 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::GuestKind;
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{Mib, NodeName, VmId};
+use vm_autoscale_model::{GuestKind, Mib, NodeName, Remedy, VmId};
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::qmp::{self, HeldMonitor, Place, PlugLimit, SaveStatus, Throttle};
 use vm_autoscale_pve::state_volume::{EnlargeError, SaveKind, Space, StateVolume};

@@ -65,7 +65,7 @@ pub use report::{AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest
 pub use round::{AppliedChange, Arrival, Round, View};
 pub use selections::SelectionDifferences;
 pub use settings::{
-    ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,
-    read_settings, text_digest,
+    ActiveSettings, SharedSettings, active_settings, active_settings_with, own_file_modified,
+    read_active_settings, read_settings, text_digest,
 };
 pub use user_settings::{change_user_settings, read_user_settings, release_user_settings};

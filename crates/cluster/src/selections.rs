@@ -1,16 +1,16 @@
-//! Finds the guests whose scaling depends on their node, because the nodes have different `select` in their own files.
+//! Finds the guests whose scaling depends on their node, because the nodes have different settings in their own files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_config::NotifySection;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{NodeName, Selection, Selector, Settings, VmId};
+use vm_autoscale_model::{NodeName, Resource, Selection, Selector, Settings, VmId};
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_present as present;
 use vm_autoscale_pve::{Datacenter, Members};
 
 use super::mounted::Mounted;
-use super::report::AgentReport;
+use super::report::{AgentReport, digest};
 use super::settings::{SharedSettings, active_settings_with};
 
 /// The guests of this node that other nodes select differently.
@@ -20,6 +20,8 @@ pub struct SelectionDifferences {
     only_here: Vec<VmId>,
     /// These nodes.
     nodes: BTreeSet<NodeName>,
+    /// The guests that all nodes would manage, but whose maximums are not in the file of the cluster.
+    range_only_here: Vec<VmId>,
     /// The guests that are neither managed nor excluded here, each with a node that would manage it.
     pub only_there: BTreeMap<VmId, NodeName>,
 }
@@ -32,12 +34,23 @@ impl SelectionDifferences {
         guests: impl Iterator<Item = (VmId, &'a VmConfig)>,
     ) -> Option<Self> {
         let mut found = Self::default();
-        let own = Selector::of(settings);
-        let mut others = other_selectors::<N>(layout)?;
-        others.retain(|_, other| *other != own);
-        if others.is_empty() {
+        let reports = other_reports(layout)?;
+        let own_digest = digest(settings);
+        if reports.values().all(|report| report.as_ref().is_some_and(|it| it.config == own_digest))
+        {
             return Some(found);
         }
+        // A node that has reported no rules counts as having only the cluster's file.
+        let known = SharedSettings::read_current(layout);
+        let shared = active_settings_with::<N>(layout, b"{}", &layout.config_file(), &known)
+            .ok()?
+            .loaded
+            .settings;
+        let selector = |report: Option<AgentReport>| {
+            report.and_then(|it| it.selector).unwrap_or_else(|| Selector::of(&shared))
+        };
+        let others: BTreeMap<_, _> =
+            reports.into_iter().map(|(node, report)| (node, selector(report))).collect();
         let datacenter = Datacenter::read(layout).ok()?;
         for (vm, config) in guests.filter(|(_, config)| !config.template) {
             let guest = datacenter.candidate(vm, config);
@@ -47,6 +60,20 @@ impl SelectionDifferences {
             if is_managed && nodes.peek().is_some() {
                 found.only_here.push(vm);
                 found.nodes.extend(nodes);
+            } else if is_managed {
+                let maximums = |settings: &Settings| {
+                    let own = settings.after_opt_in(&guest).ok()?;
+                    Some(
+                        Resource::ALL
+                            .map(|resource| own.maximum(resource, &config.configured_options())),
+                    )
+                };
+                let here = maximums(settings);
+                if here.is_some_and(|it| it.iter().any(Option::is_some))
+                    && here != maximums(&shared)
+                {
+                    found.range_only_here.push(vm);
+                }
             } else if settings.exclusion(&guest).is_none() {
                 found.only_there.extend(nodes.next().map(|node| (vm, node)));
             }
@@ -54,15 +81,18 @@ impl SelectionDifferences {
         Some(found)
     }
 
-    /// The warning about the guests that only this node manages, if there are any.
+    /// The warning about the guests that only this node scales as it does, if there are any.
     pub fn warning(&self) -> Option<String> {
-        (!self.only_here.is_empty())
-            .then(|| present::selected_only_here(&self.only_here, &self.nodes))
+        let selected = (!self.only_here.is_empty())
+            .then(|| present::selected_only_here(&self.only_here, &self.nodes));
+        let ranges = (!self.range_only_here.is_empty())
+            .then(|| present::range_only_here(&self.range_only_here));
+        selected.or(ranges)
     }
 }
 
-/// The rules of the other nodes. A node that has reported none counts as having only the cluster's file.
-fn other_selectors<N: NotifySection>(layout: &Layout) -> Option<BTreeMap<NodeName, Selector>> {
+/// The other nodes, each with the report of its agent.
+fn other_reports(layout: &Layout) -> Option<BTreeMap<NodeName, Option<AgentReport>>> {
     let Members { nodename, mut nodes, .. } = Members::read(layout).ok()?;
     nodes.remove(&nodename);
     if nodes.is_empty() {
@@ -70,18 +100,5 @@ fn other_selectors<N: NotifySection>(layout: &Layout) -> Option<BTreeMap<NodeNam
     }
     let mut reports: BTreeMap<_, _> =
         AgentReport::read_all(&Mounted::new(layout.clone())).ok()?.into_iter().collect();
-    let shared = || {
-        let active = active_settings_with::<N>(
-            layout,
-            b"{}",
-            &layout.config_file(),
-            &SharedSettings::read_current(layout),
-        );
-        Some(Selector::of(&active.ok()?.loaded.settings))
-    };
-    let selector = |node: NodeName| {
-        let reported = reports.remove(&node).flatten().and_then(|report| report.selector);
-        Some((node, reported.or_else(shared)?))
-    };
-    nodes.into_keys().map(selector).collect()
+    Some(nodes.into_keys().map(|node| (node.clone(), reports.remove(&node).flatten())).collect())
 }

@@ -12,7 +12,7 @@ use vm_autoscale_config::{self as config, LoadError, NotifySection, ValidConfig}
 use vm_autoscale_host::clock;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Format, Pause, Stored};
+use vm_autoscale_model::{Format, Moment, Pause, Stored};
 
 use super::files::{CONFIG, FilesError, SharedFiles};
 use super::mounted::Mounted;
@@ -33,6 +33,8 @@ pub struct ActiveSettings<N> {
     pub rejected: Option<LoadError>,
     /// A pause, if no valid configuration of the cluster is known.
     pub hold: Option<Pause>,
+    /// See [`own_file_modified`].
+    pub modified: Option<Moment>,
 }
 
 /// The copy of the last active configuration.
@@ -70,7 +72,16 @@ pub fn active_settings<N: NotifySection>(
     known: &SharedSettings,
 ) -> Result<ActiveSettings<N>, LoadError> {
     let file = layout.config_file();
-    active_settings_with(layout, &config::contents(&file)?, &file, known)
+    // An edit between the two calls is reported once too often, and is not missed.
+    let modified = own_file_modified(layout);
+    let active = active_settings_with(layout, &config::contents(&file)?, &file, known)?;
+    Ok(ActiveSettings { modified, ..active })
+}
+
+/// The time of the last change of the node's own file.
+pub fn own_file_modified(layout: &Layout) -> Option<Moment> {
+    let modified = std::fs::metadata(layout.config_file()).ok()?.modified().ok()?;
+    Some(Moment::default() + modified.duration_since(std::time::UNIX_EPOCH).ok()?)
 }
 
 /// Like [`active_settings`], with `own` as the node's settings. `file` is their name in messages.
@@ -90,7 +101,7 @@ pub fn active_settings_with<N: NotifySection>(
     let rejected = match known {
         SharedSettings::Text(text) => match over(text.as_deref()) {
             Ok(loaded) => {
-                return Ok(ActiveSettings { loaded, rejected: None, hold: None });
+                return Ok(ActiveSettings { loaded, rejected: None, hold: None, modified: None });
             }
             Err(error) => Some(error),
         },
@@ -101,7 +112,7 @@ pub fn active_settings_with<N: NotifySection>(
     if let Some(good) = last_good(&layout.last_good_config())
         && let Ok(loaded) = over(good.text.as_deref())
     {
-        return Ok(ActiveSettings { loaded, rejected, hold: None });
+        return Ok(ActiveSettings { loaded, rejected, hold: None, modified: None });
     }
 
     // Last resort: the node's file alone, with all changes paused.
@@ -111,7 +122,12 @@ pub fn active_settings_with<N: NotifySection>(
         SharedSettings::Unread(why) => why,
     };
     let by = format!("vm-autoscale, without a valid /etc/pve/{CONFIG},");
-    Ok(ActiveSettings { loaded, rejected, hold: Some(Pause::new(&by, clock::now(), why, true)) })
+    Ok(ActiveSettings {
+        loaded,
+        rejected,
+        hold: Some(Pause::new(&by, clock::now(), why, true)),
+        modified: None,
+    })
 }
 
 impl SharedSettings {

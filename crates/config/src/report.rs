@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::fault::{ConfigLayer, Fault, FaultKind, Place, Source, SourceFile, lines};
-use super::form::KeySpec;
+use super::form::{Form, KeySpec};
 use super::load::Text;
 use super::provenance::Effective;
 use super::units::nearest;
@@ -106,6 +106,27 @@ impl Diagnostics {
     ) {
         let warning = Fault::new(place, path, message, hint);
         self.findings.borrow_mut().warnings.push(warning);
+    }
+
+    /// The way to write the section at the path `name`, which is `pattern` with placeholders, if it has keys of its own.
+    pub(super) fn form_of_section(&self, name: &str, pattern: &str) -> Option<String> {
+        const SHOWN: usize = 4;
+        let prefix = format!("{pattern}.");
+        let keys = self
+            .every_key()
+            .iter()
+            .filter_map(|(path, spec)| Some((path.strip_prefix(&prefix)?, spec)));
+        let keys: Vec<_> =
+            keys.filter(|(key, spec)| !key.contains('.') && spec.form != Form::Section).collect();
+        let (first, spec) = keys.first()?;
+        let pairs: Vec<_> = keys.iter().take(SHOWN).map(|(key, _)| format!("{key}: …")).collect();
+        let more = if keys.len() > SHOWN { ", …" } else { "" };
+        Some(format!(
+            "write `{}: {{{}{more}}}`, where {first} is {}",
+            last(name),
+            pairs.join(", "),
+            spec.expects
+        ))
     }
 
     /// Whether there is a fault at `path` or below it.

@@ -365,9 +365,13 @@ impl<'a> Section<'a> {
             None | Some((Value::Null, _)) => {}
             Some((Value::Map(entries), _)) => self.entries = entries,
             Some((Value::Scalar(text), node)) => {
-                let hint = text.contains(':').then_some("add a space after the colon");
+                let hint = if text.contains(':') {
+                    Some("add a space after the colon".to_owned())
+                } else {
+                    self.report.form_of_section(&self.path, &self.pattern)
+                };
                 let message = self.mismatch_message(&format!("expected {expected}"), text);
-                let fault = Fault::new(node.place, &self.path, message, hint);
+                let fault = Fault::new(node.place, &self.path, message, hint.as_deref());
                 self.report.add_fault(fault.with_kind(FaultKind::TextForSection));
             }
             Some((_, node)) => self.wrong_kind(node, &self.path, expected, None),

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use crate::{Inputs, Inspection, PrepareOrder, Refusal, automatic, ceiling, reach};
 use vm_autoscale_cluster::SharedFiles;
-use vm_autoscale_model::Remedy;
 use vm_autoscale_model::{
     Actor, AdminLimits, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
     GrowthRange, GuestKind, GuestReach, Hindrance, LimitValue, Limits, MemoryAccount, MemoryMethod,
-    Method, Mib, Mode, Moment, NodeObstacle, PlugFault, RequestedLimits, Resource, Selection,
-    UserLimits, VmSettings,
+    Method, Mib, Mode, Moment, NodeObstacle, PlugFault, Remedy, RequestedLimits, Resource,
+    Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_options::advice::resize::size_of;
 use vm_autoscale_options::{Hotplug, Methods};

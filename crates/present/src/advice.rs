@@ -1,7 +1,6 @@
 //! The advice that a message gives for an [`Event`].
 
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{CommandOutcome, Event, EventKind, GuestKind, Outcome, Problem};
+use vm_autoscale_model::{CommandOutcome, Event, EventKind, GuestKind, Outcome, Problem, Remedy};
 
 pub fn advice(event: &Event) -> String {
     let vm = event.vm.as_ref().map(|vm| vm.id.to_string());

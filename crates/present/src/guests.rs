@@ -1,7 +1,6 @@
 //! Lines about several guests.
 
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{GuestKind, VmId};
+use vm_autoscale_model::{GuestKind, Remedy, VmId};
 
 /// Ascending VMIDs as arguments of a command: `105 109-113`.
 pub fn ranges(guests: &[VmId]) -> String {

@@ -5,11 +5,10 @@ use std::fmt::Display;
 use std::path::Path;
 
 use crate::way_to_grow;
-use vm_autoscale_model::Remedy;
 use vm_autoscale_model::report::GuestNeed;
 use vm_autoscale_model::{
-    Argv, GuestKind, HostLimits, MethodObstacle, Moment, NodeName,
-    Reading, Reason, Resource, Verdict, VmId, VmName, command_line, committed_suffix,
+    Argv, CONFIG_FILE, GuestKind, HostLimits, MethodObstacle, Moment, NodeName, Reading, Reason,
+    Remedy, Resource, Verdict, VmId, VmName, command_line, committed_suffix,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -107,6 +106,15 @@ pub fn selected_only_here(guests: &[VmId], nodes: &BTreeSet<NodeName>) -> String
         "a migration or a failover to {} would end the scaling of {guest} {}, because the `select` of this node does not apply there; {SHARE_SETTINGS}",
         nodes.join(" or "),
         names.join(", ")
+    )
+}
+
+/// The managed `guests` whose maximums are not in the file of the cluster.
+pub fn range_only_here(guests: &[VmId]) -> String {
+    let guests = crate::ranges(guests);
+    format!(
+        "the range of {guests} is only in this node's {CONFIG_FILE}, and would be lost on a node whose file lacks it; move these \
+         lines to /etc/pve/vm-autoscale/config.yaml, which all nodes read"
     )
 }
 

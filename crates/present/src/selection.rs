@@ -1,8 +1,6 @@
 //! The lines about guests that the configuration selects in vain.
 
-use vm_autoscale_model::GuestKind;
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{AdminLimits, VmId};
+use vm_autoscale_model::{AdminLimits, GuestKind, Remedy, VmId};
 
 /// The line for a released guest that `select.vms` has, which continues its name.
 pub fn stays_released(vm: VmId) -> String {

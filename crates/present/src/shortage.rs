@@ -1,7 +1,6 @@
 //! The warning about a guest that has lacked memory or lost a program.
 
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{GuestKind, Mib, Moment, NodeObstacle, VmId, counted};
+use vm_autoscale_model::{GuestKind, Mib, Moment, NodeObstacle, Remedy, VmId, counted};
 
 /// One episode in which a guest had too little memory.
 #[derive(Debug, Clone, PartialEq)]

@@ -24,10 +24,16 @@ pub fn write(event: &Event) {
         };
     }
     match event.severity() {
+        _ if !is_news(&event.kind) => emit!(debug),
         Severity::Info | Severity::Notice => emit!(info),
         Severity::Warning => emit!(warn),
         Severity::Error => emit!(error),
     }
+}
+
+/// Whether an event is a change, a problem or a step to take. The others are only for `vm-autoscale history`.
+fn is_news(kind: &EventKind) -> bool {
+    !matches!(kind, EventKind::BaselineStored { .. })
 }
 
 /// The structured fields of an event. A field that does not apply is omitted.

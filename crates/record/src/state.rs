@@ -117,6 +117,9 @@ pub struct AgentState {
     pub check_interval: Duration,
     /// The reason why the agent does not use the present configuration file, if it was rejected.
     pub config_rejected: Option<String>,
+    /// The time of the last change of the node's configuration file, in the version that the agent uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_modified: Option<Moment>,
     /// The names of the profiles in the configuration that the agent uses.
     #[serde(default)]
     pub profiles: Vec<String>,

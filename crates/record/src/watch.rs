@@ -357,6 +357,7 @@ impl ProblemTracker {
                 Absence::Solved if *what == Problem::Quorum && !has_lost_quorum => {
                     Some(ProblemEnd::EtcPveAnswers)
                 }
+                Absence::Solved if lacks_method(what, plan) => Some(ProblemEnd::OtherObstacle),
                 Absence::Hidden | Absence::Solved => None,
                 Absence::Replaced => Some(ProblemEnd::OtherObstacle),
                 Absence::NotJudged(why) => Some(why),
@@ -486,6 +487,12 @@ impl ProblemTracker {
 
 fn vm_ref(vm: &VmView) -> VmRef {
     VmRef { id: vm.id, name: vm.name.clone(), tags: vm.tags.clone(), kind: vm.kind() }
+}
+
+/// Whether `problem` has ended although its guest still has no method, as when new options wait for a power cycle.
+fn lacks_method(problem: &Problem, plan: &Plan) -> bool {
+    let Problem::Unmeasured(vm, resource) = problem else { return false };
+    plan.verdict(*vm, *resource).is_some_and(|verdict| verdict.method.is_none())
 }
 
 /// The time that a problem must last before it is reported.

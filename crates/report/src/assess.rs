@@ -8,13 +8,12 @@ use super::judge::{Observed, Sizes};
 use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
-use vm_autoscale_model::Remedy;
 use vm_autoscale_model::report::{
     GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, Rightsized, SizeVerdict,
 };
 use vm_autoscale_model::{
     CONFIG_FILE, Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power,
-    Resource, Settings, VmId, VmSettings, range_section,
+    Remedy, Resource, Settings, VmId, VmSettings, range_section,
 };
 use vm_autoscale_observe::GuestReading;
 use vm_autoscale_options::VmConfig;

@@ -3,12 +3,11 @@
 use strum::VariantArray;
 
 use super::judge::{IDLE_CORES, TIGHT};
-use vm_autoscale_model::Remedy;
 use vm_autoscale_model::report::{
     GuestNeed, NeedReport, NoAdvice, PeakSource, PressureEvent, PressureKind, ResourceNeed,
     SizeVerdict,
 };
-use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Resource, counted};
+use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Remedy, Resource, counted};
 
 /// The most starved guests that the summary names.
 const NAMED: usize = 3;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::corrections;
+use super::ranges::Repair;
 use crate::commands::{Context, Daemon};
 use crate::daemon::agent::Agent;
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
@@ -199,7 +200,8 @@ fn follow_up(agent: &mut Agent, vm: VmId, state: GuestState, found: Option<After
         .set_problem(Problem::NextStart(vm), (!sentences.is_empty()).then(|| sentences.join("; ")));
 
     if state.is_managed {
-        let repair = (!found.repairs.is_empty()).then_some(state.doubts_dimms);
+        let kind = if state.doubts_dimms { Repair::DoubtsDimms } else { Repair::Plain };
+        let repair = (!found.repairs.is_empty()).then_some(kind);
         agent.commands.needs_decision |= agent.preparations.ranges.order_repair(vm, repair);
     }
 }

@@ -52,7 +52,17 @@ pub(super) struct Ranges {
     unused_sections: BTreeSet<VmId>,
     /// See [`State::released`].
     released: BTreeSet<VmId>,
+    /// The notes of preparations that the journal has. One that does not name its guest comes once for all.
+    notes: BTreeSet<String>,
     pub(super) logged: HourlyWarnings,
+}
+
+/// A repair that is due.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repair {
+    Plain,
+    /// The guest may not bring DIMMs online.
+    DoubtsDimms,
 }
 
 #[derive(Default)]
@@ -66,15 +76,12 @@ struct GuestRanges {
     counts_on: LoggedFigure,
     /// See [`Assessment::has_own_limits`].
     has_own_limits: bool,
-    /// The notes of its preparations that the journal has.
-    notes: BTreeSet<String>,
     /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
     is_from_start: bool,
     /// The time since which a range is unknown, as that of the memory is during a boot, or depends on a boot that is not measured.
     unknown_since: Option<Instant>,
     due: Option<Due>,
-    /// Whether a repair is due, and whether it must doubt that the guest brings DIMMs online.
-    repair: Option<bool>,
+    repair: Option<Repair>,
     failed: Option<Instant>,
 }
 
@@ -141,18 +148,17 @@ impl Ranges {
         }
     }
 
-    /// Stores the `repair` that `vm` needs; see [`GuestRanges::repair`]. Returns whether that is news.
-    pub(super) fn order_repair(&mut self, vm: VmId, repair: Option<bool>) -> bool {
+    /// Stores the `repair` that `vm` needs. Returns whether that is news.
+    pub(super) fn order_repair(&mut self, vm: VmId, repair: Option<Repair>) -> bool {
         let guest = self.guests.get_mut(&vm);
         guest.is_some_and(|guest| {
             std::mem::replace(&mut guest.repair, repair).is_none() && repair.is_some()
         })
     }
 
-    /// Whether the journal lacks this `note` of a preparation of `vm`. From now on, it counts as logged.
-    pub(super) fn is_new_note(&mut self, vm: VmId, note: &str) -> bool {
-        let guest = self.guests.get_mut(&vm);
-        guest.is_none_or(|guest| guest.notes.insert(note.to_owned()))
+    /// Whether the journal lacks this `note` of a preparation. From now on, it counts as logged.
+    pub(super) fn is_new_note(&mut self, note: &str) -> bool {
+        self.notes.insert(note.to_owned())
     }
 
     pub(super) fn outdate(&mut self, vm: VmId) {
@@ -210,7 +216,7 @@ pub(super) fn follow(agent: &mut Agent, snapshot: &Snapshot) {
             if due == Due::Preparation {
                 ranges.preparing.insert(vm.id);
             }
-            to_start.push((vm.id, due, guest.repair == Some(true)));
+            to_start.push((vm.id, due, guest.repair == Some(Repair::DoubtsDimms)));
             continue;
         }
         let facts = facts(agent, vm, snapshot, account.as_ref());

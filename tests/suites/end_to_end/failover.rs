@@ -119,7 +119,7 @@ fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_war
     for line in [
         "pve1  no         no          too few CPUs for guest 101\n",
         "pve2  none       none\n",
-        "No more guest of ",
+        "No further guest of ",
         "HA guests of pve1: 101 cannot start.",
         "Not checked: networks",
     ] {

@@ -27,6 +27,7 @@ mod hand;
 mod history;
 mod huge_pages;
 mod identity;
+mod installed_file;
 mod kills;
 mod ledger;
 mod manual;

@@ -52,7 +52,7 @@ fn script(page: &str, steps: &[(&str, &str)]) -> String {
     let mut steps = steps.iter().peekable();
     for (language, text) in blocks(page) {
         if language == "yaml" {
-            let file = "$PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml";
+            let file = "$PVE_SIM_ROOT/etc/vm-autoscale/config.yaml";
             script += &format!("cat >\"{file}\" <<'END'\n{text}END\n");
         }
         for line in text.lines().filter(|_| language == "sh") {
@@ -213,7 +213,7 @@ fn plain_vm(memory_mib: u64) -> Vm {
 }
 
 /// A server that accepts every message. Returns its URL, and the requests with their headers.
-fn gotify() -> (String, Receiver<String>) {
+pub(crate) fn gotify() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, requests) = mpsc::channel();

@@ -1,8 +1,7 @@
 //! The text of `manage`: what each guest can reach, and what is left to do.
 
 use crate::Managed;
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{Hindrance, ScalingRange, VmId};
+use vm_autoscale_model::{Hindrance, Remedy, ScalingRange, VmId};
 use vm_autoscale_present::ranges;
 
 pub fn text(managed: &Managed) -> String {

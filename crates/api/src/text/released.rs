@@ -1,7 +1,6 @@
 //! The text of `release`.
 
-use vm_autoscale_model::Remedy;
-use vm_autoscale_model::{Prepared, Released};
+use vm_autoscale_model::{Prepared, Released, Remedy};
 
 /// Adds the result of the undo of `prepare` that has followed the release.
 pub fn add_undo(released: &mut Released, undo: Result<Prepared, String>) {

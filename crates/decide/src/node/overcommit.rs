@@ -34,6 +34,7 @@ pub(super) fn overcommit(
     Overcommit {
         configured_mib: memory.configured.to_mib(),
         capacity_mib: capacity.to_mib(),
+        node_mib: snapshot.host.memory_total,
         safe_mib: safe.to_mib(),
         refills_huge_pages,
     }

@@ -1,8 +1,6 @@
 //! The change of a preparation that the agent makes without a new limit or a command.
 
-use crate::GuestKind;
-use crate::Remedy;
-use crate::{Mib, VmId};
+use crate::{GuestKind, Mib, Remedy, VmId};
 
 /// Memory hotplug is taken back, because Windows does not use its DIMMs.
 #[derive(Debug, Clone, Copy, PartialEq)]

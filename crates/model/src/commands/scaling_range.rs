@@ -3,8 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Remedy;
-use crate::{AmbiguousLimit, Mib, NodeObstacle, Resource, VmId};
+use crate::{AmbiguousLimit, Mib, NodeObstacle, Remedy, Resource, VmId};
 
 /// The requested and the reachable range of one resource, in cores or MiB.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -49,6 +49,11 @@ impl Change {
             Reason::Saturated { usage } if usage.value() > self.from.value() => {
                 Reason::Saturated { usage: self.from }.sentence(kind, None)
             }
+            Reason::ReclaimedForNode { enough, cause } if self.to.value() < enough.value() => {
+                let cause =
+                    cause.as_ref().map_or("the node needs it".to_owned(), ToString::to_string);
+                format!("needs {enough} with its headroom, and gets less because {cause}")
+            }
             reason => reason.sentence(kind, None),
         }
     }

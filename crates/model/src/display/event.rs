@@ -3,11 +3,10 @@
 use std::fmt;
 
 use super::{counted, span};
-use crate::Remedy;
 use crate::failover::FailoverRisk;
 use crate::{
     Command, CommandOutcome, CommandRecord, Day, Event, EventKind, GuestKind, Problem, ProblemEnd,
-    SizeOption, VmId, VmRef,
+    Remedy, SizeOption, VmId, VmRef,
 };
 
 impl fmt::Display for VmRef {

@@ -61,7 +61,7 @@ impl Display for MoreGuests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let each = self.each_mib;
         match self.count {
-            0 => write!(f, "No more guest of {each} fits")?,
+            0 => write!(f, "No further guest of {each} fits")?,
             1 => write!(f, "1 more guest of {each} fits")?,
             count => write!(f, "{count} more guests of {each} fit")?,
         }
@@ -69,6 +69,8 @@ impl Display for MoreGuests {
             " within the safe limit of overcommit."
         } else if self.keeps_failover_capacity {
             ", with memory kept free for a failover."
+        } else if self.count == 0 {
+            ", even if all guests get their recommended sizes."
         } else {
             " if all guests have their recommended sizes."
         })

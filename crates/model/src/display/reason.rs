@@ -370,7 +370,7 @@ impl Reason {
             }
             Self::HostFull { .. } | Self::MemoryNodesFull { .. } => (Tone::Stuck, "node is full"),
             Self::WaitsForCapacity { .. } => (Tone::Waits, "node was full"),
-            Self::VcpusFollowMemory { .. } => (Tone::Stuck, "memory limit"),
+            Self::VcpusFollowMemory { .. } => (Tone::Stuck, "needs memory first"),
             Self::MemoryStillRises => (Tone::Waits, "memory rises"),
             Self::NoFailoverFit { .. } => (Tone::Waits, "failover limit"),
             Self::Unmeasured { .. } => (Tone::Stuck, "not measured"),

@@ -1,9 +1,9 @@
 //! The line about the range of one resource.
 
 use crate::{
-    AmbiguousLimit, FixedBy, Hindrance, NodeObstacle, Reason, Resource, ScalingRange, VmId,
+    AmbiguousLimit, FixedBy, GuestKind, Hindrance, NodeObstacle, Reason, Remedy, Resource,
+    ScalingRange, VmId,
 };
-use crate::{GuestKind, Remedy};
 
 impl ScalingRange {
     /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"

@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use crate::{Amount, GuestKind, Mib, Resource};
 
-/// The file that works on a single node and in a cluster.
-pub const CONFIG_FILE: &str = "/etc/pve/vm-autoscale/config.yaml";
+/// The file that the package installs, and that all screens name.
+pub const CONFIG_FILE: &str = "/etc/vm-autoscale/config.yaml";
 
 /// The sentence for a guest `vm` that is not managed, or for any guest.
 pub fn how_to_begin(vm: impl Display) -> String {

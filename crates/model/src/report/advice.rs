@@ -6,8 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GuestNeed, PressureKind, ResourceNeed, SizeVerdict, is_full};
-use crate::Remedy;
-use crate::{ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource};
+use crate::{ConfiguredOptions, Cores, GuestKind, Mib, Moment, Remedy, Resource};
 
 /// The days of data that a smaller size needs. A day misses the peaks of the other days of the week.
 pub const HISTORY_FOR_LESS: Duration = Duration::from_secs(7 * 86_400);

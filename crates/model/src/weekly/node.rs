@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     GrownGuest, MOST_STARVED, OversizedGuest, ScaleUps, SpareMemory, StarvedGuest, WEEK, WeekGuest,
 };
-use crate::Remedy;
 use crate::report::{GuestNeed, NeedReport, NoAdvice, PressureEvent, PressureKind};
-use crate::{Event, EventKind, Format, Mib, Moment, NodeName, Reason, Resource, Stored, VmId};
+use crate::{
+    Event, EventKind, Format, Mib, Moment, NodeName, Reason, Remedy, Resource, Stored, VmId,
+};
 
 /// A guest with up to this many times the size at which it was starved has not been enlarged since. A guest sees a little
 /// less memory than it has.

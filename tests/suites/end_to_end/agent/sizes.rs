@@ -153,10 +153,12 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
     eventually("the balloon lets the guest have it", || node.vm(101).balloon_mib > 4700);
     eventually("the guest has free memory", || node.vm(101).available_mib > 100.0);
     assert_eq!(node.vm(101).oom_kills, 0);
-    daemon.says("stored the options");
+    crate::support::history_says(&node, 101, "stored the options");
     eventually("pvestatd skips the VM", || !node.conf(101).contains("balloon: "));
     let log = log_of(&node, daemon);
-    assert_eq!(log.matches("stored the options before the first change: ").count(), 1, "{log}");
+    assert!(!log.contains("stored the options"), "{log}");
+    let history = node.agent(["history", "101"]).stdout;
+    assert_eq!(history.matches("stored the options").count(), 1, "{history}");
     let facts = node.read("etc/pve/vm-autoscale/vms/101.json");
     let facts: Value = serde_json::from_str(&facts).unwrap();
     assert_eq!(facts["baseline"]["balloon"], 2048);
