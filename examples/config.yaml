@@ -1,4 +1,4 @@
-# Every key of /etc/pve/vm-autoscale/config.yaml. All keys are optional. The value shown is the default, except where a
+# Every key of /etc/vm-autoscale/config.yaml. All keys are optional. The value shown is the default, except where a
 # comment names another default.
 #
 # All keys also apply to containers, unless a comment says otherwise.

@@ -1,5 +1,5 @@
 # Every key of the section notify, with its default if there is one. Copy the keys that you need into
-# /etc/pve/vm-autoscale/config.yaml, then test them: vm-autoscale notify-test
+# /etc/vm-autoscale/config.yaml, then test them: vm-autoscale notify-test
 #
 # A secret can be written here, or in a file (mode 0600), or in a credential of the service:
 #   token: AbCdEf
