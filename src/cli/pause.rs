@@ -53,7 +53,7 @@ pub(super) fn pause(args: &Args, layout: &Layout, format: OutputFormat) -> Comma
     Ok(show(format, &paused, || {
         let (what, resume) = names(&paused.pause);
         format!(
-            "{what} is paused: no VM is changed until `{resume}`; a change in progress will finish\n"
+            "{what} is paused: no guest is scaled until `{resume}`; a change in progress will finish\n"
         ) + &below_their_size(layout)
     }))
 }

@@ -2,7 +2,7 @@
 //!
 //! A command runs in the daemon, which it knows only as a [`Daemon`], or [`offline`]. A new command is one file here;
 //! one that changes configured settings has its plans in `vm_autoscale_plans`, and [`run`] carries them out.
-//! Its variant of [`Command`], its arm in [`start`] and its route register it.
+//! Its struct in `order`, its variant of [`Command`], its arm in [`start`] and its route register it.
 
 mod account;
 mod activity;

@@ -5,7 +5,7 @@ use vm_autoscale_cluster::own_file_modified;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    CONFIG_FILE, Finding, GuestKind, Moment, Problem, Resource, Subject, VmId, span,
+    CONFIG_FILE, Finding, GuestKind, Moment, Problem, Remedy, Resource, Subject, VmId, span,
 };
 use vm_autoscale_present::ranges;
 use vm_autoscale_pve::health::Check;
@@ -105,6 +105,12 @@ pub(super) fn check_agent(
     let concerns = |vm: VmId| only.is_none_or(|only| only == vm);
     state.releases.retain(|release| concerns(release.vmid));
     let mut attention = holds(&state, now);
+    if let Some(pause) = &state.pause
+        && let Some(line) = attention.first_mut()
+    {
+        let step = Remedy::Resume { cluster: pause.cluster }.step(GuestKind::Qemu, "VMID");
+        line.text += &format!("; to end the pause, {step}");
+    }
     attention.extend(starved(&state, concerns));
     let works = match (inactivity_reason(&state, now), &state.agent.config_rejected) {
         (Some(why), _) => failed(Subject::Agent, why),

@@ -116,7 +116,7 @@ pub(super) fn unrecorded_dimms(
         ran,
         CommandResult::Failed(_) | CommandResult::Declined(_) | CommandResult::Interrupted(_)
     );
-    let has_moved = change.method == Method::Dimm && Amount::Memory(plugged) != change.from;
+    let has_moved = change.method.plugs_dimms() && Amount::Memory(plugged) != change.from;
     let cause = OutcomeCause::DimmsDiffer { configured, plugged };
     (has_failed && has_moved && plugged != configured)
         .then(|| Outcome::Partial(with_error(ran, cause)))
@@ -135,7 +135,7 @@ pub(super) fn check_direction(
     let to = change.to.value();
     let is_beyond = (position.value() - to) * (to - from).signum() > tolerance(change);
     // The check of the guest needs the exact size of the new DIMMs.
-    let has_other_dimms = change.method == Method::Dimm && position != change.from;
+    let has_other_dimms = change.method.plugs_dimms() && position != change.from;
     if is_beyond || has_other_dimms { Err(OutcomeCause::MovedMeanwhile(position)) } else { Ok(()) }
 }
 

@@ -85,7 +85,7 @@ impl Qemu {
     /// Runs `qm` for `change`.
     async fn set_options(&self, change: &Change, config: &VmConfig) -> Result<(), SetError> {
         let mut options = methods::options(change, config);
-        if change.method == Method::Dimm && self.has_needless_balloon(change.vm, config).await? {
+        if change.method.plugs_dimms() && self.has_needless_balloon(change.vm, config).await? {
             let delete = ("delete", "balloon".to_owned());
             if change.grows() {
                 // Proxmox VE deletes options before it plugs DIMMs (QemuServer.pm: vmconfig_hotplug_pending).

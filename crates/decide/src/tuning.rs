@@ -188,7 +188,7 @@ pub(crate) struct Tuning {
     pub(crate) plug_failure_lasts_from: Duration,
     /// The least growth in which [`vm_autoscale_model::MemoryView::offline`] finds offline memory.
     pub(crate) measurable_plug: Mib,
-    /// The pause between two visits to the guest agent, which can start later than the driver.
+    /// The pause between two calls to the guest agent, which can start later than the driver.
     pub(crate) guest_agent_pause: Duration,
     /// The same after a failure, when a visit is unlikely to help.
     pub(crate) guest_agent_pause_after_failure: Duration,

@@ -90,21 +90,15 @@ impl Cluster {
         let resources = Resources::read(layout, &names)?;
         let offer_of = |node: &NodeName| reports.get(node)?.offer.as_deref();
 
-        let node = |(name, online): (&NodeName, bool)| {
-            let report = reports.get(name);
-            let kept = offer_of(name).map(|offer| offer.kept);
-            NodeFacts {
-                name: name.clone(),
-                online,
-                in_maintenance: ha.in_maintenance.contains(name),
-                votes: votes.of(name),
-                size: node_size(name, kept, &status, &list),
-                agent: agent(report, is_paused, now),
-            }
-        };
-        let nodes = members.nodes.iter().map(|(name, it)| (name, it.online == 1));
-        let nodes: Vec<_> = nodes.map(node).collect();
-
+        let nodes = members.nodes.iter().map(|(name, member)| NodeFacts {
+            name: name.clone(),
+            online: member.online == 1,
+            in_maintenance: ha.in_maintenance.contains(name),
+            votes: votes.of(name),
+            size: node_size(name, offer_of(name).map(|offer| offer.kept), &status, &list),
+            agent: agent(reports.get(name), is_paused, now),
+        });
+        let nodes: Vec<_> = nodes.collect();
         let offers = reports.iter().filter_map(|(node, it)| Some((node, it.offer.as_ref()?)));
         let offers =
             offers.flat_map(|(node, it)| it.guests.iter().map(move |it| ((node, it.vmid), it)));
@@ -140,15 +134,12 @@ impl Cluster {
                 continue;
             }
             let lines = ConfigLines::new(&text);
+            let is_unchecked = resources.has_unchecked_disk(&lines);
             let mut guest = GuestFacts {
                 kind: entry.kind.unwrap_or_default(),
                 ha: rules,
                 resources: resources.of_guest(id, &lines),
-                unchecked_on: if resources.has_unchecked_disk(&lines) {
-                    names.clone()
-                } else {
-                    BTreeSet::new()
-                },
+                unchecked_on: if is_unchecked { names.clone() } else { BTreeSet::new() },
                 occupied: last.filter(|it| it.runs).map(|it| it.occupied),
                 ..guest(id, &entry.node, &config, offer)
             };

@@ -123,7 +123,7 @@ pub fn with_texts(mut answer: Failover) -> Failover {
     let losses = answer.nodes.iter_mut();
     for takeover in losses.flat_map(|loss| [&mut loss.ha, &mut loss.all]) {
         let words = takeover.words();
-        takeover.text = match reason(&takeover) {
+        takeover.text = match reason(takeover) {
             Some(reason) => format!("{words}: {reason}"),
             None => words.to_owned(),
         };
@@ -190,7 +190,7 @@ fn headline(answer: &Failover) -> String {
         _ if takeover.unknown => {
             let settings =
                 || format!("this version does not understand {}", answer.not_understood.join(", "));
-            let why = reason(&takeover).unwrap_or_else(settings);
+            let why = reason(takeover).unwrap_or_else(settings);
             format!("It is unknown whether the cluster can lose a node: {why}.")
         }
         FailoverAnswer::Yes => format!(
@@ -203,7 +203,7 @@ fn headline(answer: &Failover) -> String {
             let losses = answer.nodes.iter();
             let fatal = losses.filter(|loss| answer.main_of(loss).fails());
             let nodes = listed(&fatal.map(|loss| &loss.node).collect::<Vec<_>>(), "or");
-            let reason = reason(&takeover).unwrap_or_default();
+            let reason = reason(takeover).unwrap_or_default();
             format!("The cluster cannot lose {nodes}. For the {guests} of {node}: {reason}.")
         }
     }

@@ -1,4 +1,4 @@
-//! The answer to "can I lose a node?", and the facts from which `decide` computes it.
+//! The answer to "can I lose a node?", and the facts from which the crate `failover` computes it.
 
 mod facts;
 mod more_guests;

@@ -1,8 +1,8 @@
 //! The types that pass between the crates: identifiers, quantities with units, guests, snapshots, settings, plans,
 //! reasons, outcomes and events.
 //!
-//! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This crate does not
-//! know the commands of Proxmox VE, imports no other crate and has no I/O.
+//! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This crate
+//! imports no other crate and has no I/O.
 
 mod base;
 mod commands;

@@ -107,8 +107,8 @@ impl CpuMeter {
     /// The usage since the last call; `None` if there is no new sample. `waiting` is the mean number of CPUs on which
     /// the guest was throttled.
     pub(super) fn read_out(&mut self) -> Option<CpuUsage> {
-        let Some((from, before)) = self.start else { return None };
-        let Some((to, now)) = self.last else { return None };
+        let (from, before) = self.start?;
+        let (to, now) = self.last?;
         if self.samples.is_empty() {
             return None;
         }

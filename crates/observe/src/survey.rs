@@ -1,5 +1,5 @@
 //! Reads the size and the need of any guest of the node, whether it is managed or not. A survey costs a few reads of
-//! files and one exchange to QEMU's monitor for each guest.
+//! files and one exchange with QEMU's monitor for each guest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -56,20 +56,25 @@ pub enum Conflict {
     /// The guest is not Linux on x86.
     System,
     /// `kvm: 0`.
+    /// Emulation can corrupt a saved or migrated guest that has a second block of RAM.
     Emulation,
     /// `virtiofsN`.
+    /// virtiofs hangs when it reads into plugged memory.
     Virtiofs,
     /// Huge pages, passthrough, encryption, or `args` that lock memory.
     Pinned,
     /// `hotplug` with `memory`.
     MemoryHotplug,
     /// `numaN` with `hostnodes`.
+    /// Plugged memory would not be bound to those NUMA nodes.
     Bound,
     /// This word in `args`.
+    /// It can change the layout of the memory, or take the slot of the device.
     Argument(&'static str),
     /// See [`VmConfig::has_broken_args`].
     BrokenArgs,
     /// `cpu` has too few address bits, or an unknown number.
+    /// The device could lie beyond the addresses of that CPU.
     AddressBits,
     /// `memory` reaches into the address range of the device.
     Memory,

@@ -174,7 +174,11 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
         | Reason::NoMethod { .. }
         | Reason::Unmeasured { .. } => Remedy::Release.step(kind, vm),
         Reason::Paused { .. } => {
-            format!("{}, or {}", Remedy::Resume.step(kind, vm), Remedy::Release.step(kind, vm))
+            format!(
+                "{}, or {}",
+                Remedy::Resume { cluster: false }.step(kind, vm),
+                Remedy::Release.step(kind, vm)
+            )
         }
         Reason::Locked { .. } | Reason::GuestIgnores { .. } => {
             format!("see `vm-autoscale explain {vm}`")

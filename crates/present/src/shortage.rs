@@ -74,9 +74,10 @@ impl Shortage {
                 "it cannot grow while it migrates".to_owned(),
                 "migrate it when no large job is due".to_owned(),
             ),
-            ShortageCause::Pause => {
-                ("the agent was paused".to_owned(), Remedy::Resume.step(kind, vm))
-            }
+            ShortageCause::Pause => (
+                "the agent was paused".to_owned(),
+                Remedy::Resume { cluster: false }.step(kind, vm),
+            ),
             ShortageCause::Guest { why, step } => (why.clone(), step.clone()),
             ShortageCause::Speed => {
                 ("its need rose faster than it could grow".to_owned(), in_advance)

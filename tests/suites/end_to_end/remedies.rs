@@ -1,10 +1,13 @@
 //! Follows each kind of remedy on a node whose screens show it. Afterwards, the gap is closed or the next step differs.
 
+use std::time::{Duration, Instant};
+
 use vm_autoscale_model::{Amount, GuestKind, Mib, Remedy, Resource};
 
 use crate::support::container::Ct;
 use crate::support::{Daemon, Node, Vm, eventually};
 
+const SHOWN_WITHIN: Duration = Duration::from_secs(150);
 const BOTH: &str = "cpu: {max: 200%}, memory: {max: 200%}";
 const MEMORY: &str = "prepare: true, memory: {max: 200%}";
 
@@ -87,7 +90,7 @@ fn scene(remedy: &Remedy) -> Scene {
         Remedy::AllowPreparation => Scene::new(vm, BOTH)
             .by_hand(|scene| scene.reload(&file(&format!("prepare: true, {BOTH}")))),
         Remedy::Prepare => Scene::new(vm, &format!("mode: recommend, prepare: true, {BOTH}")),
-        Remedy::Repair => Scene::new(Vm::stock(101).vcpus(4).stopped(), "mode: recommend"),
+        Remedy::Repair => Scene::new(vm, "cpu: {min: 1}"),
         Remedy::Range { .. } => Scene::new(vm.uses_memory(3800.0), "memory: {max: 100%}"),
         Remedy::RaiseMaximum { .. } => {
             Scene::new(vm, "memory: {max: 3GiB}").by_hand(|scene| scene.reload(&file(MEMORY)))
@@ -125,9 +128,21 @@ fn scene(remedy: &Remedy) -> Scene {
             Scene::on(24, [vm.memory(8192), neighbour(102).balloon(2048)], MEMORY).power_cycled()
         }
         Remedy::FreeMemory => {
-            let pinned = neighbour(102).set("hostpci0", "0000:01:00");
-            let scene = Scene::on(24, [vm.memory(8192), pinned], MEMORY).power_cycled();
-            scene.by_hand(|scene| scene.shell("qm stop 102"))
+            let node = Node::shaped(
+                |scenario| {
+                    scenario.node.memory_mib = 24 * 1024;
+                    Ct::new(201)
+                        .set("tags", "")
+                        .set("memory", 12288)
+                        .uses(0.1, 9000.0)
+                        .on(scenario);
+                },
+                [vm.memory(8192)],
+            );
+            let scene = Scene::start(node, GuestKind::Qemu, MEMORY).power_cycled();
+            scene.by_hand(|scene| {
+                scene.node.pct(["stop", "201"]).succeeded();
+            })
         }
         Remedy::Apply => Scene::new(busy, "mode: recommend").by_hand(|scene| {
             // The range keeps its remark for as long as the mode stays.
@@ -135,7 +150,7 @@ fn scene(remedy: &Remedy) -> Scene {
             assert!(scene.node.vm(101).vcpus > 1);
             scene.reload(&file("mode: auto"));
         }),
-        Remedy::Resume => Scene::new(vm, "mode: auto").run("vm-autoscale pause"),
+        Remedy::Resume { .. } => Scene::new(vm, "mode: auto").run("vm-autoscale pause"),
         Remedy::Release => {
             let scene = Scene::new(busy, "mode: auto");
             eventually("the VM grows", || scene.node.vm(101).vcpus > 1);
@@ -154,7 +169,7 @@ fn scene(remedy: &Remedy) -> Scene {
                 .set("cores", 4)
                 .uses(0.1, 100.0)]);
             let scene = Scene::start(node, GuestKind::Lxc, "cpu: {method: off}");
-            let scene = scene.run("vm-autoscale rightsize 101 --cpu 2 --yes");
+            scene.daemon.post("guests/lxc/101/rightsize", &serde_json::json!({"cpu": 2}));
             scene.node.load_ct(101, |load| load.cpu = 4.0.into());
             scene
         }
@@ -170,10 +185,12 @@ fn follow(remedy: &Remedy) {
         let screens = scene.screens();
         screens.match_indices(&words).any(|(at, _)| !screens[at + words.len()..].starts_with(" --"))
     };
-    let shown = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        eventually("a screen shows the remedy", is_shown)
-    }));
-    assert!(shown.is_ok(), "no {words:?} in {}", scene.screens());
+    let began = Instant::now();
+    eventually("a screen shows the remedy", || {
+        // The screens of a failure tell more than its time limit.
+        assert!(began.elapsed() < SHOWN_WITHIN, "no {words:?} in {}", scene.screens());
+        is_shown()
+    });
     match (scene.by_hand, command) {
         (Some(by_hand), _) => by_hand(&scene),
         (None, command) => scene.shell(&command.unwrap()),
@@ -205,7 +222,7 @@ tests! {
     the_end_of_auto_ballooning: Remedy::EndAutoBallooning { vmid: "102".parse().unwrap() },
     less_load_on_the_node: Remedy::FreeMemory,
     applying_the_change: Remedy::Apply,
-    resuming: Remedy::Resume,
+    resuming: Remedy::Resume { cluster: false },
     a_release: Remedy::Release,
     managing_again: Remedy::Manage,
     a_larger_fixed_size: Remedy::Rightsize,

@@ -48,7 +48,7 @@ impl Executor {
                 result.commands = done.map(|done| done.command(kind, vm)).collect();
             }
             Step::RestoreVcpus(count) => match self.qemu.lock_vcpus(vm).await?.set(*count).await {
-                CommandResult::NothingSet(why) => return Err(why.into()),
+                CommandResult::NothingSet(why) => return Err(why),
                 CommandResult::Returned => {}
                 _ => result
                     .warnings
@@ -76,7 +76,7 @@ impl Executor {
             }
             Step::RemoveTags(command) => {
                 if self.config(vm).await?.tags_as_written != guest.config.tags_as_written {
-                    return Err(OutcomeCause::Edited.into());
+                    return Err(OutcomeCause::Edited);
                 }
                 let commands = std::slice::from_ref(command);
                 if let Some(refused) = self

@@ -71,7 +71,7 @@ pub(super) fn sorted(vms: &[VmReport]) -> Vec<&VmReport> {
         let starved = Some(worst_shortage(vm).1).filter(|fraction| *fraction >= STARVED);
         [starved.unwrap_or(0.0), memory, cpu].map(|value| (-1000.0 * value).round() as i64)
     };
-    let mut guests: Vec<_> = vms.into_iter().collect();
+    let mut guests: Vec<_> = vms.iter().collect();
     guests.sort_by_cached_key(|vm| rank(vm));
     guests
 }

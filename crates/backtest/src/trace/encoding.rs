@@ -65,8 +65,8 @@ fn replaced(text: String, from: &str, to: u8) -> String {
             (byte, 1)
         };
         bytes[written] = byte;
-        read = read + length;
-        written = written + 1;
+        read += length;
+        written += 1;
     }
     bytes.truncate(written);
     // Cannot fail: whole characters were replaced.

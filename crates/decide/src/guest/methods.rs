@@ -202,7 +202,7 @@ impl Methods {
     /// guest the memory in the balloon at any time.
     pub(crate) fn within_total_memory(mut self, max: impl FnOnce(&UsableMethod) -> Mib) -> Self {
         let dimms = &mut self.first;
-        if dimms.method == Method::Dimm && dimms.position > dimms.allocation {
+        if dimms.method.plugs_dimms() && dimms.position > dimms.allocation {
             let more = Size::from(max(dimms)) - dimms.position;
             dimms.grow_at_most = dimms.grow_at_most.min(more.max(Size::ZERO));
             if more < dimms.grain() {

@@ -19,14 +19,16 @@
 //!
 //! Only the last two rows are guesses. The file follows a lasting target, and an unknown one only after a long rest.
 
+mod deflation;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::tuning::TUNING;
-use crate::usage::Usage;
+use deflation::Deflation;
 use vm_autoscale_model::{
-    Amount, ChangeResult, GuestKind, MemoryDemand, MemoryTarget, Method, Mib, Moment, Outcome,
+    Amount, ChangeResult, GuestKind, MemoryDemand, MemoryTarget, Mib, Moment, Outcome,
     OutcomeCause, Reason, ReclaimCause, Resource, SetBy, Size, VmView,
 };
 
@@ -77,16 +79,6 @@ struct Seen {
     /// one clears it.
     in_doubt: Option<Moment>,
     deflation: Deflation,
-}
-
-/// Whether a guest with `deflate-on-oom` has left its target.
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Deflation {
-    None,
-    /// The size has risen above this target, which also happens at a reboot.
-    Suspected(Mib),
-    /// The guest was out of memory.
-    Confirmed(Mib),
 }
 
 impl Target {
@@ -217,7 +209,7 @@ impl BalloonState {
             size,
             set_by: SetBy::Agent,
             cause,
-            is_lasting: change.method != Method::Dimm && !is_reclaimed,
+            is_lasting: !change.method.plugs_dimms() && !is_reclaimed,
         });
 
         seen.is_raised = change.grows();
@@ -239,25 +231,6 @@ impl BalloonState {
         if let Some(seen) = &mut self.seen {
             seen.written = Some(size);
         }
-    }
-
-    /// Returns whether `usage` is the first to show that the guest has left its target because it was out of memory: it
-    /// still needs more than the target, or it was full and keeps the memory. Page cache also fills a guest, so that alone
-    /// proves nothing if another program may have raised the target.
-    pub(crate) fn confirm_deflation(&mut self, usage: &Usage, now: Moment) -> bool {
-        let Some(seen) = &mut self.seen else {
-            return false;
-        };
-        let Deflation::Suspected(target) = seen.deflation else {
-            return false;
-        };
-        let was_full =
-            usage.was_full && now.since(seen.since) >= TUNING.at_rest && seen.in_doubt.is_none();
-        let is_shown = usage.least > target || was_full;
-        if is_shown {
-            seen.deflation = Deflation::Confirmed(target);
-        }
-        is_shown
     }
 
     /// The memory that the balloon of `vm` leaves to the guest, and the size to which it is moving. If QEMU does not answer,
@@ -327,11 +300,6 @@ impl BalloonState {
     pub(crate) fn lowered_by_others(&self, vm: &VmView) -> Option<(Mib, Mib)> {
         let seen = self.seen_of(vm)?;
         Some((seen.lowered_from?, self.target.as_ref()?.size.min(seen.size)))
-    }
-
-    /// Whether the target of the balloon is still below the memory that the guest has taken.
-    pub(crate) fn has_deflated(&self) -> bool {
-        self.seen.is_some_and(|seen| matches!(seen.deflation, Deflation::Confirmed(_)))
     }
 
     /// The agent's target, if `vm` has taken more than that with `deflate-on-oom`. The balloon driver goes back to this target at the

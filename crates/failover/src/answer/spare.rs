@@ -19,7 +19,7 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
     let each = MoreGuests::typical_size(
         cluster.guests.iter().flatten().map(|guest| (guest.kind, size(guest))),
     );
-    if cluster.ha_guests <= 0 {
+    if cluster.ha_guests == 0 {
         return None;
     }
     let each = each?;

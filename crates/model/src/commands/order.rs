@@ -80,7 +80,7 @@ pub struct Release {
 
 /// Asks the agent of a guest's node to release it. The request waits for an agent that does not run.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ReleaseBody")]
+#[schemars(rename = "ReleaseBody", inline)]
 pub struct RemoteRelease {
     pub vmid: VmId,
     /// Also give back memory that the guest's node does not have.
@@ -90,7 +90,7 @@ pub struct RemoteRelease {
 
 /// Frees memory for the start of a guest, and holds it for some minutes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RoomBody")]
+#[schemars(rename = "RoomBody", inline)]
 pub struct MakeRoom {
     /// The guest that is to start on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! The next step for an admin. Whatever finds a gap returns one of these, and only this file knows their commands and their words.
+//! The next step for an admin. Whatever finds a gap returns one of these, and this file has their commands and their words.
 
 use std::fmt::Display;
 
@@ -52,7 +52,10 @@ pub enum Remedy {
     /// Make the recommended change.
     Apply,
     /// End the pause.
-    Resume,
+    Resume {
+        /// Whether the whole cluster is paused.
+        cluster: bool,
+    },
     /// Restore the configured size.
     Release,
     /// Scale a released guest again.
@@ -77,7 +80,8 @@ impl Remedy {
             Self::LowerCeiling => format!("qm set {vm} --memory MIB"),
             Self::EndAutoBallooning { vmid } => format!("qm set {vmid} --delete balloon"),
             Self::Apply => format!("vm-autoscale apply {vm}"),
-            Self::Resume => "vm-autoscale resume".to_owned(),
+            Self::Resume { cluster: false } => "vm-autoscale resume".to_owned(),
+            Self::Resume { cluster: true } => "vm-autoscale resume --cluster".to_owned(),
             Self::Release => format!("vm-autoscale release {vm}"),
             Self::Manage => format!("vm-autoscale manage {vm}"),
             Self::Rightsize => format!("vm-autoscale rightsize {vm}"),
@@ -95,7 +99,7 @@ impl Remedy {
     pub fn step(&self, kind: GuestKind, vm: impl Display) -> String {
         let command = self.command(kind, &vm).unwrap_or_default();
         match self {
-            Self::PowerCycle | Self::Prepare | Self::Repair | Self::Apply | Self::Resume | Self::Manage => format!("run `{command}`"),
+            Self::PowerCycle | Self::Prepare | Self::Repair | Self::Apply | Self::Resume { .. } | Self::Manage => format!("run `{command}`"),
             Self::AllowPreparation => "set `prepare: true` for it".to_owned(),
             Self::Range { maximums } => format!("add `{}` to {CONFIG_FILE}", range_section(kind, vm, maximums)),
             Self::RaiseMaximum { resource } => format!("raise {}.max, for example to 200%", resource.key()),

@@ -48,7 +48,7 @@ impl Overcommit {
 impl fmt::Display for Overcommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A ratio to the small rest of a node of containers would look alarming, and say nothing.
-        if self.capacity_mib.0 * 2 < self.node_mib.0 && self.configured_mib > self.capacity_mib {
+        if self.capacity_mib.0 * 4 < self.node_mib.0 && self.configured_mib > self.capacity_mib {
             let Self { configured_mib, capacity_mib, .. } = self;
             return write!(
                 f,

@@ -64,7 +64,7 @@ fn in_whole_dimms(mib: u64) -> u64 {
             return start.saturating_add(round_up(mib.saturating_sub(start), dimm));
         }
         start = end;
-        dimm = dimm * 2;
+        dimm *= 2;
     }
 }
 

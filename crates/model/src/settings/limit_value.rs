@@ -58,7 +58,7 @@ impl From<Percentage> for String {
 /// A minimum or a maximum as an admin writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "expected a number, or a percentage such as \"150%\"")]
-#[schemars(inline)]
+#[schemars(inline, rename = "Bound")]
 pub enum LimitValue<T> {
     /// Cores or MiB.
     Size(T),

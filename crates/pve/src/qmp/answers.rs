@@ -19,7 +19,7 @@ const VCPUS_NOT_ASKED: &str = "QEMU was not asked for its vCPUs";
 /// The arguments of `query-stats` for the counters of halt polling.
 const HALT_POLLING: &str = r#"{"target":"vcpu","providers":[{"provider":"kvm","names":["halt_poll_success_ns","halt_poll_fail_ns"]}]}"#;
 
-/// The optional queries of one exchange to the monitor.
+/// The optional queries of one exchange with the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
     pub vcpus: bool,
@@ -86,7 +86,7 @@ impl AtRest {
     }
 }
 
-/// The answers of one exchange to QEMU's monitor. Each answer can fail on its own.
+/// The answers of one exchange with QEMU's monitor. Each answer can fail on its own.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answers {
     /// Whether the guest runs.
