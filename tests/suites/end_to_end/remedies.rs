@@ -7,7 +7,7 @@ use vm_autoscale_model::{Amount, GuestKind, Mib, Remedy, Resource};
 use crate::support::container::Ct;
 use crate::support::{Daemon, Node, Vm, eventually};
 
-const SHOWN_WITHIN: Duration = Duration::from_secs(150);
+const SHOWN_WITHIN: Duration = Duration::from_secs(90);
 const BOTH: &str = "cpu: {max: 200%}, memory: {max: 200%}";
 const MEMORY: &str = "prepare: true, memory: {max: 200%}";
 
@@ -90,7 +90,7 @@ fn scene(remedy: &Remedy) -> Scene {
         Remedy::AllowPreparation => Scene::new(vm, BOTH)
             .by_hand(|scene| scene.reload(&file(&format!("prepare: true, {BOTH}")))),
         Remedy::Prepare => Scene::new(vm, &format!("mode: recommend, prepare: true, {BOTH}")),
-        Remedy::Repair => Scene::new(vm, "cpu: {min: 1}"),
+        Remedy::Repair => Scene::new(vm, "cpu: {method: vcpus}"),
         Remedy::Range { .. } => Scene::new(vm.uses_memory(3800.0), "memory: {max: 100%}"),
         Remedy::RaiseMaximum { .. } => {
             Scene::new(vm, "memory: {max: 3GiB}").by_hand(|scene| scene.reload(&file(MEMORY)))
@@ -140,9 +140,7 @@ fn scene(remedy: &Remedy) -> Scene {
                 [vm.memory(8192)],
             );
             let scene = Scene::start(node, GuestKind::Qemu, MEMORY).power_cycled();
-            scene.by_hand(|scene| {
-                scene.node.pct(["stop", "201"]).succeeded();
-            })
+            scene.by_hand(|scene| scene.node.load_ct(201, |load| load.memory_mib = 100.0.into()))
         }
         Remedy::Apply => Scene::new(busy, "mode: recommend").by_hand(|scene| {
             // The range keeps its remark for as long as the mode stays.
@@ -164,13 +162,10 @@ fn scene(remedy: &Remedy) -> Scene {
                 .by_hand(|scene| scene.shell("vm-autoscale rightsize 101 --yes"))
         }
         Remedy::UndoRightsize => {
-            let node = Node::with_containers([Ct::new(101)
-                .set("tags", "")
-                .set("cores", 4)
-                .uses(0.1, 100.0)]);
-            let scene = Scene::start(node, GuestKind::Lxc, "cpu: {method: off}");
-            scene.daemon.post("guests/lxc/101/rightsize", &serde_json::json!({"cpu": 2}));
-            scene.node.load_ct(101, |load| load.cpu = 4.0.into());
+            let node = Node::with_containers([Ct::new(101).set("tags", "").uses(0.1, 100.0)]);
+            let scene = Scene::start(node, GuestKind::Lxc, "memory: {method: off}");
+            scene.daemon.post("guests/lxc/101/rightsize", &serde_json::json!({"memory": 1024}));
+            scene.node.load_ct(101, |load| load.memory_mib = 1800.0.into());
             scene
         }
     }
