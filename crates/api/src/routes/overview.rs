@@ -100,10 +100,11 @@ async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
     let path = "/api/v1/overview".to_owned();
     let others =
         peers::ask_all(&call, path, super::report::REPORT_WITHIN, peers::data_of::<NodeSummary>);
-    let (own, (mut nodes, missing)) =
+    let (own, (mut nodes, mut missing)) =
         tokio::try_join!(NodeSummary::read(&call, ReportAge::New), others)?;
     nodes.push(own);
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    name_unlisted(&call, &nodes, &mut missing).await?;
     let failover = failover(&call).await?;
     data(&ClusterSummary {
         more_guests: more_guests(&call, &nodes).await?,
@@ -111,6 +112,39 @@ async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
         missing,
         failover,
     })
+}
+
+/// Adds to the reason of each failed node the guests that are still on it, and that the caller may see.
+async fn name_unlisted(
+    call: &Call,
+    nodes: &[NodeSummary],
+    missing: &mut [Missing],
+) -> Result<(), ApiProblem> {
+    if missing.iter().all(|one| one.no_agent) {
+        return Ok(());
+    }
+    let peers = &call.shared.sources.peers;
+    let visible = call.visible().await?;
+    let mut unlisted = peers.guests().await.unwrap_or_default();
+    unlisted.retain(|vm| visible.as_ref().is_none_or(|all| all.contains(vm)));
+    for guest in nodes.iter().flat_map(|node| &node.report.guests) {
+        unlisted.remove(&guest.vmid);
+    }
+    let mut by_node: BTreeMap<NodeName, Vec<String>> = BTreeMap::new();
+    for vm in unlisted {
+        match peers.node_of(vm).await {
+            Ok(Some(node)) => by_node.entry(node).or_default().push(vm.to_string()),
+            Ok(None) => {}
+            // The overview does not need the names, and must not wait for /etc/pve once for each guest.
+            Err(_) => return Ok(()),
+        }
+    }
+    for one in missing.iter_mut().filter(|one| !one.no_agent) {
+        if let Some(guests) = by_node.get(&one.node) {
+            one.why += &format!("; it has {}", guests.join(", "));
+        }
+    }
+    Ok(())
 }
 
 async fn can_lose_a_node(call: Call, _: NoFields) -> ApiResult {

@@ -5,14 +5,24 @@ import {html, useEffect, useLayoutEffect, useRef, useState} from './preact.js';
 import {ask} from './live.js';
 import {Notice, Time, named, place, sentence, tagged} from './show.js';
 
-/** A dialog that is open as long as it is rendered. Afterwards, the previous element has the focus again. */
+/**
+ * A dialog that is open as long as it is rendered, and closes when the address changes. Afterwards, the previous element
+ * has the focus again, or the view if that element is gone.
+ */
 export function Dialog({title, onClose, children}) {
   const dialog = useRef();
   // The focus returns only if the dialog closes before it is removed.
   useLayoutEffect(() => {
     const {current} = dialog;
     current.showModal();
-    return () => current.close();
+    const close = () => current.close();
+    addEventListener('hashchange', close);
+    return () => {
+      removeEventListener('hashchange', close);
+      close();
+      const focused = document.activeElement;
+      if (focused == document.body || current.contains(focused)) document.querySelector('main')?.focus({preventScroll: true});
+    };
   }, []);
   return html`<dialog ref=${dialog} onClose=${onClose} aria-labelledby="dialog-title">
     <h2 id="dialog-title">${title}</h2>
@@ -62,7 +72,7 @@ export function Order({label, path, method = 'POST', body, confirm, answerText, 
 }
 
 /** The changes of a command with their outcomes, as text. */
-const changes = (all) =>
+export const changes = (all) =>
   all.map(({change, outcome}) => {
     const [word, why] = typeof outcome == 'string' ? [outcome] : Object.entries(outcome)[0];
     return `${tagged(change.from)} → ${tagged(change.to)} ${word}${why ? `: ${why}` : ''}`;

@@ -3,7 +3,7 @@
 
 import {html} from './preact.js';
 import {NAMES, RESOURCES, UNITS, counted} from './data.js';
-import {amount, clock, sentence} from './show.js';
+import {amount, clock, sentence, withoutBackticks} from './show.js';
 /** @import {Guest, Resource} from './types.js' */
 
 const dayAndMonth = new Intl.DateTimeFormat('en-GB', {day: 'numeric', month: 'short'});
@@ -37,11 +37,13 @@ export function RecommendedSize({guest}) {
   const pending = sizes((resource) => guest.rightsized?.[resource]?.pending && guest.rightsized[resource].to);
   const advised = sizes((resource) => guest[resource].advised);
   const early = sizes((resource) => guest[resource].no_advice === 'too_early' && guest[resource].size !== guest[resource].has && guest[resource].size);
-  const title = RESOURCES.flatMap((resource) => noAdvice(guest, resource) ?? []).map(sentence).join('\n');
+  const title = withoutBackticks(RESOURCES.flatMap((resource) => noAdvice(guest, resource) ?? []).map(sentence).join('\n'));
   const from = guest.memory.holds_from;
   if (advised) return html`<strong title=${title}>${advised}</strong>${pending && html` <span class="tag pending" title=${pending}>pending</span>`}`;
   if (pending) return html`${pending} <span class="tag pending" title="Applies at the next power cycle (qm reboot)">pending</span>`;
   if (early) return html`<span title=${title}>~${early} <span class="tag">${from ? `from ${day(from)}` : 'provisional'}</span></span>`;
+  const leftOut = sizes((resource) => Boolean(guest[resource].left_out) && guest[resource].size);
+  if (leftOut) return html`<span title=${title}>${leftOut} <span class="tag">cannot be set</span></span>`;
   const larger = sizes((resource) => !guest.excluded && largerSize(guest[resource]));
   if (larger) return html`<span title=${title || 'The fixed size that the guest would need without the agent'}>${larger}</span>`;
   const earlier = sizes((resource) => guest.rightsized?.[resource]?.from);

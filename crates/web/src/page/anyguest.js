@@ -2,7 +2,7 @@
 // Finds a guest on any node, and shows its page.
 
 import {html} from './preact.js';
-import {Loading} from './controls.js';
+import {Loading, Updating} from './controls.js';
 import {RESOURCES, guestOf, useApi, useKept, useOverview, useRound} from './data.js';
 import {Back, Guest} from './guest.js';
 import {Failure, place} from './show.js';
@@ -21,7 +21,9 @@ export function AnyGuest({vmid, query, live, session}) {
   const listed = useKept('cluster-overview', session)?.nodes.flatMap(({report}) => report.guests).find(isIt);
   const isElsewhere = session.in_cluster && !stateHere && !needHere && Boolean(here.guests || here.problem || (listed && listed.node !== session.node));
 
-  const all = useApi('report', isElsewhere ? 'cluster/report' : undefined, useRound(60000));
+  // A report costs each node seconds, so a cheaper request finds out that a node has failed.
+  const silent = useApi('cluster-vms', isElsewhere ? 'cluster/guests' : undefined, useRound(STATE_EVERY)).data?.missing.filter((one) => !('no_agent' in one)) ?? [];
+  const all = useApi('report', isElsewhere ? 'cluster/report' : undefined, `${useRound(60000)} ${silent.map(({node}) => node)}`);
   const needThere = all.data ? all.data.guests.find(isIt) : isElsewhere ? listed : undefined;
   const there = useApi('explain', needThere?.managed ? place(needThere) : undefined, useRound(STATE_EVERY));
   const isReleased = there.problem?.status === 404;
@@ -29,11 +31,14 @@ export function AnyGuest({vmid, query, live, session}) {
   const guest = needHere ?? (needThere && guestOf({...needThere, managed: needThere.managed && !isReleased}, vm));
 
   const failure = html`<${Failure} problem=${all.problem ?? (!isReleased && there.problem)} />`;
+  const updating = html`<${Updating} askedAt=${isElsewhere ? all.askedAt : here.askedAt} />`;
   if (vm) {
     const news = stateHere ? live.news : [live.news, ...RESOURCES.map((resource) => vm[resource].outcome_at)].join();
-    return html`${failure}<${Guest} ...${{vm, guest, query}} live=${{...live, news}} />`;
+    return html`${failure}${updating}<${Guest} ...${{vm, guest, query}} live=${{...live, news}} />`;
   }
-  if (guest && !guest.managed) return html`${failure}<${Unmanaged} ...${{guest, query, live, session}} />`;
+  const failed = silent.find(({node}) => node === guest?.node);
+  if (failed) return html`<${Back} /><h1>Guest ${vmid}</h1><${Failure} problem=${{message: `no answer from ${failed.node}: ${failed.why}`}} />`;
+  if (guest && !guest.managed) return html`${failure}${updating}<${Unmanaged} ...${{guest, query, live, session}} />`;
   if (all.problem || there.problem) return html`<${Back} />${failure}`;
   if (guest || !(isElsewhere ? all.data : here.guests)) return here.problem ? html`<${Failure} problem=${here.problem} />` : html`<${Loading} what="Measuring all guests" />`;
   return html`<${Back} /><h1>Guest ${vmid}</h1>

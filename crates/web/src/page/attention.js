@@ -14,19 +14,23 @@ const AT_FIRST = 3;
 /** The largest number of guests for one button. Proxmox VE is asked for the permissions on each. */
 const OFFERED = 100;
 
-/** The cause, the remedy and its action, by the last word in the name of a guest's problem. @type {Record<string, string[]>} */
+/**
+ * The cause and its action, by the last word in the name of a guest's problem. The step differs between guests, and is in the
+ * sentence of the problem.
+ * @type {Record<string, string[]>}
+ */
 const CAUSES = {
-  max: ['At the maximum', 'Raise the maximum.', 'grow'],
-  ceiling: ['Cannot grow while running', 'Needs new settings and a power cycle (qm reboot).', 'grow'],
-  memory: ['Too little memory for more vCPUs', 'Give the guest more memory.', 'grow'],
-  rightsized: ['Starved since its size was set', 'Restore the earlier size.', 'undo'],
-  failover: ['Too large for a failover', 'Free memory on another node.'],
-  reduced: ['Below the configured size', 'Move or stop a guest of this node.'],
-  unmeasured: ['Cannot be measured or scaled', 'The page of the guest names the setting to change.'],
-  unreadable: ['Invalid settings', 'Correct the settings that Doctor names.'],
-  program: ['The policy program fails', 'Look for its error under Events.'],
-  facts: ['Cluster data cannot be read', 'Check /etc/pve with Doctor.'],
-  blocked: ['A change is blocked', 'Remove the obstacle that the details name.'],
+  max: ['At the maximum', 'grow'],
+  ceiling: ['Cannot grow while running', 'grow'],
+  memory: ['Too little memory for more vCPUs', 'grow'],
+  rightsized: ['Starved since its size was set', 'undo'],
+  failover: ['Too large for a failover'],
+  reduced: ['Below the configured size'],
+  unmeasured: ['Cannot be measured or scaled'],
+  unreadable: ['Invalid settings'],
+  program: ['The policy program fails'],
+  facts: ['Cluster data cannot be read'],
+  blocked: ['A change is blocked'],
 };
 
 /** @param {NonNullable<Live['state']>} state @param {Guest[]} guests */
@@ -37,8 +41,8 @@ function findings({agent, problems = [], releases = [], vms}, guests) {
   if (agent?.config_rejected) all.push({kind: 'bad', cause: 'The configuration file is not active', remedy: agent.config_rejected});
   for (const why of new Set(problems.filter(({vm}) => !vm).map((one) => one.why))) all.push({kind: 'warn', cause: sentence(why)});
   for (const {what, vm, why} of problems) {
-    const [cause, remedy, action] = CAUSES[what.split('-').at(-1) ?? ''] ?? ['Other problems'];
-    if (vm) all.push({kind: 'warn', cause, remedy, action, guest: guestWith(vm), detail: why});
+    const [cause, action] = CAUSES[what.split('-').at(-1) ?? ''] ?? ['Other problems'];
+    if (vm) all.push({kind: 'warn', cause, action, guest: guestWith(vm), detail: why});
   }
   const starved = guests.filter(({vmid, verdict}) => verdict === 'starved' && !problems.some(({vm}) => vm === vmid));
   for (const guest of starved) {

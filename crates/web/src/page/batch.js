@@ -13,6 +13,7 @@ import {Command, Name, Notice, TextWithCommands, place, sentence} from './show.j
  * @property {'info' | 'good' | 'warn' | 'bad'} kind
  * @property {string} text One or more lines.
  * @property {string} [note]
+ * @property {'waiting' | 'left out'} [notDone] Why a command that has not failed does not count as done.
  * @property {() => Promise<Step>} [run] Exists if the preview has found something to do.
  * @property {() => Promise<Step>} [undo] Exists if that was done, and can be undone.
  */
@@ -29,7 +30,7 @@ import {Command, Name, Notice, TextWithCommands, place, sentence} from './show.j
  * @property {(props: Fields & {guests: Guest[], live: Live}) => unknown} [Options] The fields for all guests.
  * @property {(props: Fields & {guest: Guest}) => unknown} [GuestOptions] The fields of each guest.
  */
-/** @typedef {{action: Action, guests: Guest[], onDone?: () => void}} Order */
+/** `input` has the first values of the fields. @typedef {{action: Action, guests: Guest[], input?: Input, onDone?: () => void}} Order */
 
 /** The shortest time between two commands, in milliseconds. The server accepts two each second. */
 const PACE = 650;
@@ -50,7 +51,7 @@ export async function send(guest, command, body = {}, method = 'POST') {
  * @returns {Step}
  */
 export function stepOf({printout, waits}, kind) {
-  if (!printout) return {kind: 'warn', text: `Not finished yet, the agent keeps trying: ${waits}`};
+  if (!printout) return {kind: 'warn', notDone: 'waiting', text: `Not finished yet, the agent keeps trying: ${waits}`};
   return {kind: printout.has_warning ? 'warn' : kind, text: printout.text};
 }
 
@@ -66,6 +67,13 @@ function Text({step}) {
       ${COMMAND.test(line.trim()) ? html`<${Command} line=${line.trim()} />` : html`<${TextWithCommands} text=${line.trim()} />`}
     </p>`)}
     ${step?.note && html`<p class="soft"><${TextWithCommands} text=${step.note} /></p>`}`;
+}
+
+/** `Finished: 5 done, 1 waiting, 2 to check.` @param {Step[]} results @param {'done' | 'undone'} word */
+function summary(results, word) {
+  const count = (/** @type {string[]} */ ...states) => results.filter(({kind, notDone}) => states.includes(notDone ?? kind)).length;
+  const others = Object.entries({waiting: count('waiting'), 'left out': count('left out'), 'to check': count('warn', 'bad')});
+  return `Finished: ${count('good', 'warn')} ${word}${others.map(([label, some]) => (some ? `, ${some} ${label}` : '')).join('')}.`;
 }
 
 /** @type {((order: Order) => void) | undefined} */
@@ -89,9 +97,9 @@ export function Batches({live}) {
  * One failure does not stop the other guests; closing the dialog does.
  * @param {Order & {live: Live, onChange: () => void, onClose: () => void}} props
  */
-function Batch({action, guests, live, onChange, onClose}) {
+function Batch({action, guests, input, live, onChange, onClose}) {
   const [steps, setSteps] = useState(/** @type {Record<number, (Step & {basis?: string}) | undefined>} */ ({}));
-  const [inputs, setInputs] = useState(/** @type {Record<string, Input | undefined>} */ ({}));
+  const [inputs, setInputs] = useState(/** @type {Record<string, Input | undefined>} */ (input ? Object.fromEntries(guests.map(({vmid}) => [vmid, input])) : {}));
   const [phase, setPhase] = useState(/** @type {'preview' | 'running' | 'done' | 'undoing' | 'undone'} */ ('preview'));
   const [finished, setFinished] = useState(/** @type {number[]} */ ([]));
   const isOpen = useRef(true);
@@ -132,14 +140,18 @@ function Batch({action, guests, live, onChange, onClose}) {
     setPhase(work === 'run' ? 'done' : 'undone');
     onChange();
   };
-  const count = (/** @type {string[]} */ ...kinds) => finished.filter((vmid) => kinds.includes(steps[vmid]?.kind ?? '')).length;
-  const toCheck = count('warn', 'bad') ? `, ${count('warn', 'bad')} to check` : '';
+  const results = finished.flatMap((vmid) => steps[vmid] ?? []);
+  // The button that had the focus is gone.
+  const closer = useRef(/** @type {HTMLElement | null} */ (null));
+  useLayoutEffect(() => {
+    if (phase === 'done' || phase === 'undone') closer.current?.focus();
+  }, [phase]);
   const status = {
     preview: unchecked.length ? `Checked ${guests.length - unchecked.length} of ${guests.length}…` : 'Nothing has changed yet.',
     running: `${having('run').length} to go…`,
-    done: `Finished: ${count('good', 'warn')} done${toCheck}.`,
+    done: summary(results, 'done'),
     undoing: `${having('undo').length} to go…`,
-    undone: `Finished: ${count('good', 'warn')} undone${toCheck}.`,
+    undone: summary(results, 'undone'),
   };
   const {Options, GuestOptions} = action;
   return html`<${Dialog} title=${action.title(counted(guests.filter(action.suits).length, 'guest'))} onClose=${onClose}>
@@ -157,7 +169,7 @@ function Batch({action, guests, live, onChange, onClose}) {
     <form method="dialog" class="buttons">
       <p class="soft" role="status">${status[phase]}</p>
       ${phase === 'done' && having('undo').length > 0 && html`<button type="button" onClick=${() => carryOut('undo')}>Undo</button>`}
-      <button>${{preview: 'Cancel', running: 'Stop', undoing: 'Stop', done: 'Close', undone: 'Close'}[phase]}</button>
+      <button ref=${closer}>${{preview: 'Cancel', running: 'Stop', undoing: 'Stop', done: 'Close', undone: 'Close'}[phase]}</button>
       ${phase === 'preview' && !unchecked.length && having('run').length > 0 &&
       html`<button type="button" class="main" onClick=${() => carryOut('run')}>${action.title(counted(having('run').length, 'guest'))}</button>`}
     </form>

@@ -2,14 +2,15 @@
 // The actions on one or more guests, and their buttons.
 
 import {html, useEffect, useState} from './preact.js';
+import {changes} from './actions.js';
 import {openBatch, send, stepOf} from './batch.js';
 import {Choice, Loading} from './controls.js';
-import {configuredSize} from './data.js';
+import {RESOURCES, configuredSize} from './data.js';
 import {ask} from './live.js';
-import {Failure, amount, sentence} from './show.js';
-import {GROW, SET_SIZE, UNDO_SIZE, isTight, release, unprepare} from './sizing.js';
-/** @import {Action} from './batch.js' */
-/** @import {Answer, FieldEvent, Guest, Schemas} from './types.js' */
+import {Failure, amount, sentence, tagged} from './show.js';
+import {GROW, SET_SIZE, UNDO_SIZE, isTight, powerCycleNote, release, unprepare} from './sizing.js';
+/** @import {Action, Input} from './batch.js' */
+/** @import {Answer, FieldEvent, Guest, Range, Schemas} from './types.js' */
 
 /** The labels of the action `name`. It suits the guests for which the user has that right. @param {string} name @param {Action['suits']} suits */
 const plain = (name, suits) => ({
@@ -20,8 +21,25 @@ const plain = (name, suits) => ({
 
 const presentSize = (/** @type {Guest} */ {cpu, memory}) => `Has ${amount('cores', cpu.has)} and ${amount('MiB', memory.has)}`;
 
-/** Whether a container has kept memory at its release, which another release takes back. @param {Guest} guest */
+/** Whether a container has kept memory at a forced release, which another release takes back. @param {Guest} guest */
 const hasKeptMemory = (guest) => guest.kind === 'lxc' && (guest.memory.has ?? 0) > (configuredSize(guest, 'memory') ?? Infinity);
+
+/** The free memory above which no release waits, in MiB, for a need up to 32 GiB. The agent has the exact margin. */
+const RELEASE_MARGIN = 512;
+
+/** What a release does about memory that the agent has added. The agent has no preview of a release. @param {Guest} guest */
+function growthWarning(guest) {
+  const {state, memory} = guest;
+  const full = state?.configured_memory ?? memory.configured;
+  if (guest.verdict === 'stopped' || full == null || (memory.has ?? 0) <= full) return undefined;
+  const need = state?.memory.need ?? memory.now ?? 0;
+  const configured = `its configured ${amount('MiB', configuredSize(guest, 'memory'))}`;
+  const isTooHigh = need + Math.max(RELEASE_MARGIN, need / 64) > full;
+  const needs = `The guest needs ${amount('MiB', need)}, which is ${need > full ? 'more than' : 'close to'} ${configured}.`;
+  if (state?.memory.method === 'dimm') return `${isTooHigh ? needs : ''} The VM keeps its DIMMs until the next power cycle, and then starts with ${configured}.`.trim();
+  if (!isTooHigh) return undefined;
+  return `${needs} The release ${need > full ? 'waits' : 'can wait'} until the guest needs less; the agent keeps scaling it, and then finishes the release.`;
+}
 
 /** @type {Record<string, Action>} */
 const ACTIONS = {
@@ -49,7 +67,7 @@ const ACTIONS = {
       /** @type {Answer<'prepare'>} */
       const plan = await send(guest, 'prepare', {dry_run: true});
       const run = async () => stepOf(await send(guest, 'prepare'), 'good');
-      return {...stepOf(plan, 'info'), run: plan.printout?.has_changes ? run : undefined};
+      return {...stepOf(plan, 'info'), note: powerCycleNote(guest, plan.printout), run: plan.printout?.has_changes ? run : undefined};
     },
   },
   unprepare: {
@@ -61,17 +79,79 @@ const ACTIONS = {
   },
   release: {
     ...plain('release', (guest) => guest.managed || hasKeptMemory(guest)),
-    effect: 'The agent stops managing each guest, and restores its configured size. A guest keeps memory that it still needs.',
+    effect: 'The agent stops managing each guest, and restores its configured size. The release waits while a guest needs more than that size, or while the node lacks the memory for it.',
     Options: ({guests, input, set}) => guests.some(ACTIONS.prepare.suits) && html`<label class="option">
       <input type="checkbox" checked=${Boolean(input.unprepare)} onChange=${(/** @type {FieldEvent} */ e) => set({unprepare: e.currentTarget.checked ? 'yes' : ''})} />
       Also undo the settings of "Let it grow" and "Prepare"
     </label>`,
     preview(guest, input) {
       const run = () => release(guest, Boolean(input.unprepare) && ACTIONS.prepare.suits(guest));
-      return {kind: 'info', text: presentSize(guest), run};
+      const warning = growthWarning(guest);
+      const note = guest.prepared && !input.unprepare ? 'The VM stays prepared.' : undefined;
+      return {kind: warning ? 'warn' : 'info', text: `${presentSize(guest)}\n${warning ?? ''}`, note, run};
     },
   },
 };
+
+/** The recommended changes that wait for approval, and that the user may make. @param {Guest} guest */
+const recommended = ({state, may}) =>
+  RESOURCES.filter((resource) => state?.[resource].recommended != null && state[resource].allocation != null && may?.includes(`apply ${resource}`))
+    .map((resource) => ({resource, from: {[resource]: state?.[resource].allocation}, to: {[resource]: state?.[resource].recommended}}));
+
+/** Makes the recommended change of one resource. @param {Range['resource']} resource @returns {Action} */
+function applyTo(resource) {
+  const changeOf = (/** @type {Guest} */ guest) => recommended(guest).filter((one) => one.resource === resource).map(({from, to}) => ({from, to}));
+  return {
+    button: () => 'Apply',
+    title: (guests) => `Apply the change of ${guests}`,
+    effect: 'The agent makes the change that it recommends now. The mode of the guest stays as it is.',
+    suits: (guest) => changeOf(guest).length > 0,
+    preview: (guest) => ({
+      kind: 'info',
+      text: changeOf(guest).map(({from, to}) => `${tagged(from)} → ${tagged(to)}`).join(),
+      async run() {
+        const answer = await send(guest, 'apply', {resource, expect: changeOf(guest)});
+        if (!Array.isArray(answer)) return stepOf(answer, 'good');
+        return {kind: answer.every(({outcome}) => outcome === 'applied') ? 'good' : 'bad', text: changes(answer)};
+      },
+    }),
+  };
+}
+
+/**
+ * The action that takes the remedy of `range`. The other remedies are a power cycle, an edit of the file, or a step elsewhere.
+ * @param {Guest} guest @param {Range} range
+ * @returns {{action: Action, label?: string, input?: Input} | undefined}
+ */
+function actionFor({kind}, {remedy, resource, size, max}) {
+  const grow = (/** @type {string} */ label, /** @type {Input} */ input) => ({action: GROW, label, input: {cpu: '', memory: '', ...input}});
+  switch (remedy?.code) {
+    case 'allow_preparation':
+    case 'prepare':
+      // The cores of a container follow a maximum that comes with the preparation.
+      return kind === 'lxc' ? grow('Prepare', {cpu: String(max)}) : {action: ACTIONS.prepare};
+    case 'use_cpu_limit':
+      return grow('Use a CPU limit', {cpu_method: 'cpulimit'});
+    case 'raise_maximum':
+      return grow('Raise the maximum', {[resource]: String(resource === 'cpu' ? 2 * size : (2 * size) / 1024)});
+    case 'apply':
+      return {action: applyTo(resource)};
+  }
+}
+
+/**
+ * A function that gives the button for the remedy of a range of one of `guests`, if the page has one and the user may use it.
+ * @param {Guest[]} guests
+ */
+export function useRemedies(guests) {
+  const {rights} = useRights(guests.filter((guest) => guest.state?.ranges?.some((range) => actionFor(guest, range))));
+  return (/** @type {Guest} */ guest, /** @type {Range} */ range) => {
+    const known = {...guest, may: rights?.[guest.vmid]};
+    const {action, label, input} = actionFor(guest, range) ?? {};
+    if (!action?.suits(known)) return null;
+    return html` <button type="button" class="small" onClick=${() => openBatch({action, guests: [known], input})}>${label ?? action.button()}…</button>`;
+  };
+}
 
 /** The number of guests whose permissions one request asks for. */
 const AT_ONCE = 100;

@@ -2,7 +2,7 @@
 
 import {html, useEffect, useLayoutEffect, useMemo, useRef, useState} from './preact.js';
 import {now} from './live.js';
-import {amount, bare, clock, eventMarker, range, sentence, size} from './show.js';
+import {amount, bare, clock, eventMarker, range, sentence, size, withoutBackticks} from './show.js';
 
 /** The largest distance between the pointer and the events that it shows, and between events with one mark, in pixels. */
 const NEAR = 10;
@@ -91,7 +91,7 @@ export function Chart({label, times, series, limits, configured, events, onZoom}
 }
 
 /** The time and the text of an event. */
-const eventText = (event) => `${clock(event.at)} ${sentence(bare(event.text))}`;
+const eventText = (event) => `${clock(event.at)} ${withoutBackticks(sentence(bare(event.text)))}`;
 
 /** The limits at each time. If the agent did not record them, these are the present ones. */
 function limitsOf(times, series, limits) {

@@ -3,7 +3,7 @@
 
 import {html} from './preact.js';
 import {Attention} from './attention.js';
-import {Loading} from './controls.js';
+import {Loading, Updating} from './controls.js';
 import {counted, useApi, useCluster, useRound} from './data.js';
 import {Failover} from './failover.js';
 import {Gain, figures, mib} from './gain.js';
@@ -23,7 +23,7 @@ export function Cluster({live, session}) {
   const failover = useApi('failover', session.in_cluster ? 'cluster/failover' : undefined, useRound(10000)).data;
   const agents = useApi('cluster', 'cluster', `${useRound(60000)} ${live.news} ${offlineOf(failover?.nodes)}`);
   const offline = [...new Set([...offlineOf(failover?.nodes), ...offlineOf(agents.data?.nodes)])];
-  const {cluster, nodes: answered, problem} = useCluster({live, session}, offline.join());
+  const {cluster, nodes: answered, problem, askedAt} = useCluster({live, session}, offline.join());
   const nodes = answered?.filter(({overview}) => !offline.includes(overview.node));
   const guests = nodes?.flatMap((node) => node.guests);
   const all = agents.data?.nodes ?? [];
@@ -48,13 +48,17 @@ export function Cluster({live, session}) {
         ${nodes ? html`<${Gain} nodes=${nodes} more=${cluster?.more_guests} />` : !problem && html`<${Loading} what="Asking all nodes" />`}
       </section>
     </div>
+    <${Updating} askedAt=${askedAt} />
     ${guests && html`<${Ranges} guests=${guests} />`}
     ${failover && html`<${Failover} failover=${failover} guests=${guests ?? []} />`}
     ${nodes && html`<${Nodes} nodes=${nodes} more=${cluster?.more_guests} isOpen=${!session.in_cluster} /><${Guests} guests=${guests} />`}`;
 }
 
 /** @param {Schemas['cluster']['nodes'][number]} status @param {Schemas['cluster-overview']} [all] */
-const findingsOf = ({node, attention}, all) => [...attention, ...(all?.missing ?? []).filter((one) => one.node === node).map(({why}) => `its guests are not listed: ${why}`)];
+function findingsOf({node, attention}, all) {
+  const why = all?.missing.find((one) => one.node === node)?.why;
+  return why ? [...attention.filter((text) => !why.includes(text)), `its guests are not listed: ${why}`] : attention;
+}
 
 /** @param {{status: Schemas['cluster']['nodes'][number], all?: Schemas['cluster-overview']}} props */
 function Agent({status, all}) {

@@ -2,6 +2,7 @@
 // Filters and sortable headings. Their state is in the address, so that a link shows the same view.
 
 import {html, useLayoutEffect, useState} from './preact.js';
+import {predatesCommand} from './data.js';
 /** @import {FieldEvent} from './types.js' */
 /** @typedef {Record<string, string | undefined>} Query */
 
@@ -54,3 +55,6 @@ export const SortHeading = ({name, label, order, rising, onSort}) =>
 
 /** @param {{what: string}} props */
 export const Loading = ({what}) => html`<p class="soft" role="status">${what}…</p>`;
+
+/** A sign that the view still shows the guests as they were before a command. @param {{askedAt?: number}} props */
+export const Updating = ({askedAt}) => predatesCommand(askedAt) && html`<p class="updating" role="status">Loading the new state…</p>`;

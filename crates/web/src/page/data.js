@@ -18,7 +18,7 @@ const ASSESSED_EVERY = 10000;
  * @param {Name} _schema
  * @param {string | undefined} path
  * @param {unknown} [when]
- * @returns {{data?: Schemas[Name], problem?: Error & {status?: number}}}
+ * @returns {{data?: Schemas[Name], problem?: Error & {status?: number}, askedAt?: number}}
  */
 export const useApi = (_schema, path, when) => useData(path, when);
 
@@ -76,15 +76,15 @@ export function useOverview({live, session}) {
   const earlier = useKept('overview', session);
   // A new report takes seconds. Meanwhile the page shows the one that the agent keeps up to date.
   const stored = useApi('overview', earlier || !session.may.has('status') ? undefined : 'overview?report=last', session.user);
-  const {data = stored.data, problem} = useApi('overview', live.state && 'overview', round);
+  const {data = stored.data, problem, askedAt} = useApi('overview', live.state && 'overview', round);
   const overview = keep('overview', session, data) ?? earlier;
   const guests = useMemo(() => overview && guestsOf(overview, vms), [overview, vms]);
-  return {overview, guests, problem};
+  return {overview, guests, problem, askedAt};
 }
 
 /** The overviews of all nodes that answer, each with its guests. They are loaded again when `when` changes. @param {View} view */
 export function useCluster({live, session}, when = '') {
-  const {data, problem} = useApi('cluster-overview', live.state && 'cluster/overview', `${useOverviewRound(live, CLUSTER_EVERY)} ${when}`);
+  const {data, problem, askedAt} = useApi('cluster-overview', live.state && 'cluster/overview', `${useOverviewRound(live, CLUSTER_EVERY)} ${when}`);
   const others = useApi('cluster-vms', 'cluster/guests', useRound(ASSESSED_EVERY)).data;
   const earlier = useKept('cluster-overview', session);
   const cluster = keep('cluster-overview', session, data) ?? earlier;
@@ -93,15 +93,20 @@ export function useCluster({live, session}, when = '') {
     () => cluster?.nodes.map((overview) => ({overview, guests: guestsOf(overview, statesOn(overview.node))})),
     [cluster, others, live.state?.vms],
   );
-  return {cluster, nodes, problem};
+  return {cluster, nodes, problem, askedAt};
 }
 
 let commandsDone = 0;
+let lastCommandAt = 0;
 
 /** Makes the next rendering load the overviews again. */
 export function outdateOverview() {
   commandsDone++;
+  lastCommandAt = Date.now();
 }
+
+/** Whether the answer to a request from the time `askedAt` lacks the effect of the last command. */
+export const predatesCommand = (askedAt = 0) => askedAt < lastCommandAt;
 
 /**
  * Joins the guests of `overview` with the states of the managed ones, which are newer.

@@ -5,7 +5,7 @@ import {html} from './preact.js';
 import {Actions} from './bulk.js';
 import {counted} from './data.js';
 import {mib} from './gain.js';
-import {Command, Notice} from './show.js';
+import {Command, Notice, TextWithCommands} from './show.js';
 /** @import {Guest, Schemas} from './types.js' */
 /** @typedef {Schemas['failover']} Answer */
 /** @typedef {Answer['nodes'][number]['ha']} Takeover */
@@ -13,7 +13,7 @@ import {Command, Notice} from './show.js';
 /** @param {{label: string, takeover: Takeover}} props */
 function Cell({label, takeover: {answer, unknown, text, guests, memory_mib: memory}}) {
   const [, words, reason] = /^([^:]*):? ?(.*)/.exec(text) ?? [];
-  return html`<td data-label=${label}><span class="verdict ${unknown ? 'unknown' : answer}">${words}</span> ${reason} <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
+  return html`<td data-label=${label}><span class="verdict ${unknown ? 'unknown' : answer}">${words}</span> <${TextWithCommands} text=${reason ?? ''} /> <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
 }
 
 /** @param {{failover: Answer, guests: Guest[]}} props */
@@ -33,7 +33,7 @@ export function Failover({failover: {nodes, ha_guests: ha, summary, notes, next,
   return html`<section class="card checks failover">
     <h2>Can I lose a node?</h2>
     <${Notice} kind=${gaps.length ? 'warn' : 'good'}>
-      <strong>${summary}</strong>
+      <strong><${TextWithCommands} text=${summary} /></strong>
       ${scheduler && html`<div class="remedy">${scheduler.effect}: <${Command} line=${scheduler.command} /></div>`}
       ${remedy(optIn, `${goal}, let the agent balloon ${counted(optIn.length, 'VM')}.`, 'manage')}
       ${remedy(smaller, `${optIn.length ? 'Also' : `${goal},`} give ${counted(smaller.length, 'guest')} the recommended size.`, 'rightsize')}
@@ -49,6 +49,6 @@ export function Failover({failover: {nodes, ha_guests: ha, summary, notes, next,
         </tr>`)}
       </tbody>
     </table>
-    <p class="soft"><small>${[...moves, ...notes].join(' ')}</small></p>
+    <p class="soft"><small><${TextWithCommands} text=${[...moves, ...notes].join(' ')} /></small></p>
   </section>`;
 }

@@ -66,7 +66,7 @@ export const Back = () => html`<p><a href=${list}>← All guests</a></p>`;
 
 /** Both resources in the time span of the address: `?span=week`, or `?from=…&to=…` in seconds. */
 export function Timeline({vm, guest, query, news, minute}) {
-  const span = SPANS[query.get('span')] ? query.get('span') : 'day';
+  const span = Object.hasOwn(SPANS, query.get('span')) ? query.get('span') : 'day';
   const zoom = ['from', 'to'].every((end) => /^\d{1,11}$/.test(query.get(end)));
   const [path, marks] = useMemo(() => {
     const to = zoom ? +query.get('to') : Math.floor(now() / 60000) * 60;
@@ -103,9 +103,10 @@ export function Timeline({vm, guest, query, news, minute}) {
 function Resource({vm, resource, configured, storedTimes, stored, endsNow, events, trend, onZoom}) {
   const of = vm[resource];
   const {times, series: recorded} = useLatest(storedTimes, stored, endsNow, of);
-  // The guest can be unable to go down to its minimum. The card and the chart name the same smallest size.
-  const least = vm.ranges?.find((range) => range.resource == resource)?.least ?? of.min;
-  const series = useMemo(() => recorded && {...recorded, min: recorded.min?.map((min) => (min == of.min ? least : min))}, [recorded, least, of.min]);
+  // The guest can be unable to reach its minimum or its maximum. The card and the chart name the same range.
+  const {least = of.min, most = of.max} = vm.ranges?.find((range) => range.resource == resource) ?? {};
+  const reached = (end, size) => recorded[end]?.map((limit) => (limit != null && limit == of[end] ? size : limit));
+  const series = useMemo(() => recorded && {...recorded, min: reached('min', least), max: reached('max', most)}, [recorded, least, most, of.min, of.max]);
   const label = resource == 'cpu' ? 'CPU' : 'Memory';
   const marks = useMemo(() => events?.filter((event) => concerns(event, resource)), [events]);
   const isEmpty = !marks?.length && series && [...series.need, ...series.has].every((value) => value == null);
@@ -120,7 +121,7 @@ function Resource({vm, resource, configured, storedTimes, stored, endsNow, event
     </div>
     ${isEmpty && html`<p class="soft">No measurements in this time.</p>`}
     ${times?.length > 0 && marks && !isEmpty &&
-    html`<${Chart} label=${`${label} of ${named(vm)}`} times=${times} series=${series} limits=${{min: least, max: of.max}} configured=${configured} events=${marks} onZoom=${onZoom} />`}
+    html`<${Chart} label=${`${label} of ${named(vm)}`} times=${times} series=${series} limits=${{min: least, max: most}} configured=${configured} events=${marks} onZoom=${onZoom} />`}
     <${Explained} of=${of} trend=${trend} />
   </section>`;
 }

@@ -7,7 +7,7 @@ import {Actions} from './bulk.js';
 import {Choice, SortHeading, useQuery} from './controls.js';
 import {NAMES, RESOURCES, UNITS, shownSize} from './data.js';
 import {now} from './live.js';
-import {amount, named, sentence, size, span, tagged} from './show.js';
+import {amount, named, sentence, size, span, tagged, withoutBackticks} from './show.js';
 import {VERDICTS, Verdict, shownVerdict} from './verdicts.js';
 /** @import {FieldEvent, Guest, Resource} from './types.js' */
 
@@ -147,7 +147,7 @@ function Agent({guest: {managed, state}}) {
   if (!managed) return html`<span class="soft">not managed</span>`;
   const reasons = state && RESOURCES.map((resource) => `${sentence(NAMES[resource])}: ${state[resource].why}`).join('\n');
   const notable = state && RESOURCES.map((resource) => state[resource]).find(({tone}) => tone !== 'calm');
-  return html`<span class=${notable ? 'managed notable' : 'managed'} title=${reasons}>managed</span>`;
+  return html`<span class=${notable ? 'managed notable' : 'managed'} title=${withoutBackticks(reasons)}>managed</span>`;
 }
 
 /** @param {NonNullable<Guest['last']>} change */
@@ -162,5 +162,5 @@ function Sizes({resource, need: {chart, peak, has, verdict, missing}}) {
   const top = Math.max(has ?? 0, peak ?? 0) || 1;
   const bars = values.map((value, i) => (value == null ? '' : `M${i} 20v-${Math.max(1, (20 * value) / top).toFixed(1)}h1V20z`));
   return html`<svg class="spark ${verdict}" viewBox=${`0 0 ${values.length} 20`} preserveAspectRatio="none" aria-hidden="true"><path d=${bars.join('')} /></svg>
-    <span title=${missing.join('\n')}>${size(UNITS[resource], peak)} <span class="soft">of ${amount(UNITS[resource], has)}</span></span>`;
+    <span title=${withoutBackticks(missing.join('\n'))}>${size(UNITS[resource], peak)} <span class="soft">of ${amount(UNITS[resource], has)}</span></span>`;
 }

@@ -73,8 +73,9 @@ export async function ask(path, method = 'GET', body = {}, retries = method == '
 }
 
 /**
- * Loads the data at `path`, and again whenever `when` changes: `{data, problem, when}`. The old data stays until new
- * data has arrived; `when` tells to which request it belongs. While the agent does not respond, the request is repeated.
+ * Loads the data at `path`, and again whenever `when` changes: `{data, problem, when, askedAt}`. The old data stays
+ * until new data has arrived; `when` and `askedAt` tell to which request it belongs. While the agent does not respond, the
+ * request is repeated.
  */
 export function useData(path, when) {
   const [answer, setAnswer] = useState({});
@@ -82,17 +83,18 @@ export function useData(path, when) {
   const last = useRef({asked: 0, shown: 0}).current;
   useEffect(() => {
     let isWanted = true;
-    let retry, number;
+    let retry, number, askedAt;
     last.path = path;
     // A response that is overtaken by a newer one is dropped. A slow one counts, or frequent changes would hide all.
     const take = (new_) => {
       if (last.path != path || number < last.shown) return;
       last.shown = number;
-      setAnswer((old) => ({...(old.path == path && old), problem: undefined, ...new_, path, when}));
+      setAnswer((old) => ({...(old.path == path && old), problem: undefined, ...new_, path, when, askedAt}));
     };
     const later = () => (retry = setTimeout(() => (document.hidden ? later() : get()), REFRESH));
     const get = () => {
       number = ++last.asked;
+      askedAt = Date.now();
       return ask(path).then(
         (data) => take({data}),
         (problem) => {

@@ -2,6 +2,7 @@
 // The managed guests, each with one bar for CPU and one for memory: its need, its present and its configured size, and its range.
 
 import {html, useState} from './preact.js';
+import {useRemedies} from './bulk.js';
 import {NAMES, RESOURCES, UNITS, configuredSize, shownSize} from './data.js';
 import {TextWithCommands, amount, range, sentence, size} from './show.js';
 /** @import {Guest, Resource} from './types.js' */
@@ -12,9 +13,11 @@ const AT_FIRST = 8;
 /** @param {Guest} guest @param {Resource} resource */
 const rangeOf = ({state}, resource) => state?.ranges?.find((one) => one.resource === resource);
 
+const gapsOf = (/** @type {Guest} */ {state}) => state?.ranges?.filter((one) => one.needs_attention) ?? [];
+
 /** 2 if somebody should act, 1 if the guest has more or less than its configured size, and otherwise 0. @param {Guest} guest */
 function urgency(guest) {
-  if (guest.verdict === 'starved' || guest.state?.ranges?.some((one) => one.needs_attention)) return 2;
+  if (guest.verdict === 'starved' || gapsOf(guest).length) return 2;
   return +RESOURCES.some((resource) => guest[resource].verdict !== 'stopped' && shownSize(guest, resource) !== configuredSize(guest, resource));
 }
 
@@ -22,6 +25,8 @@ function urgency(guest) {
 export function Ranges({guests}) {
   const [showsAll, setShowsAll] = useState(false);
   const managed = guests.filter(({state}) => state).sort((a, b) => urgency(b) - urgency(a) || a.vmid - b.vmid);
+  const shown = managed.slice(0, showsAll ? undefined : AT_FIRST);
+  const remedy = useRemedies(shown.filter((guest) => gapsOf(guest).length));
   if (!managed.length) return null;
   return html`<section class="card ranges">
     <div class="bar">
@@ -30,19 +35,18 @@ export function Ranges({guests}) {
         <span class="key need">Need</span><span class="key has">Has</span><span class="key configured">Configured</span><span class="key reach">Range</span>
       </div>
     </div>
-    <ul class="plain">${managed.slice(0, showsAll ? undefined : AT_FIRST).map((guest) => html`<${Row} key=${guest.vmid} guest=${guest} />`)}</ul>
+    <ul class="plain">${shown.map((guest) => html`<${Row} key=${guest.vmid} ...${{guest, remedy}} />`)}</ul>
     ${managed.length > AT_FIRST &&
     html`<button type="button" class="small" aria-expanded=${showsAll} onClick=${() => setShowsAll(!showsAll)}>${showsAll ? 'Show fewer' : `Show all ${managed.length}`}</button>`}
   </section>`;
 }
 
-/** @param {{guest: Guest}} props */
-function Row({guest}) {
-  const gaps = guest.state?.ranges?.filter((one) => one.needs_attention) ?? [];
+/** @param {{guest: Guest, remedy: ReturnType<typeof useRemedies>}} props */
+function Row({guest, remedy}) {
   return html`<li>
     <a href=${`#/vm/${guest.vmid}`}><strong>${guest.vmid}</strong> ${guest.name}</a>
     ${RESOURCES.map((resource) => html`<${RangeBar} guest=${guest} resource=${resource} />`)}
-    ${gaps.length > 0 && html`<p class="range"><span class="gap"><${TextWithCommands} text=${gaps.map(({text}) => sentence(text)).join(' ')} /></span></p>`}
+    ${gapsOf(guest).map((gap) => html`<p class="range"><span class="gap"><${TextWithCommands} text=${sentence(gap.text)} /></span>${remedy(guest, gap)}</p>`)}
   </li>`;
 }
 

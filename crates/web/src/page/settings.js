@@ -65,7 +65,7 @@ export function Settings({live, session}) {
 }
 
 /**
- * The text that is not saved, and the digest of the file that it replaces. It outlives the editor, because another view
+ * The text that is not saved, and the digest of the file that it is based on. It outlives the editor, because another view
  * or the end of the login removes the editor.
  */
 let draft = {};
@@ -73,14 +73,15 @@ addEventListener('beforeunload', (event) => draft.text != null && event.preventD
 
 /** `again` loads the text again; `saved` is the time at which this page saved it. */
 function Editor({config, saved, again}) {
-  const [text, setText] = useState(draft.digest === config.digest ? draft.text ?? config.text : config.text);
+  const [text, setText] = useState(draft.text ?? config.text);
   const [checked, setChecked] = useState(config);
   const [outcome, setOutcome] = useState();
   const [isBusy, setBusy] = useState(false);
   const lines = useRef();
   const isOther = text != config.text;
+  const isOvertaken = isOther && draft.text != null && draft.digest != config.digest;
   useEffect(() => {
-    draft = isOther ? {digest: config.digest, text} : {};
+    draft = isOther ? {digest: config.digest, ...draft, text} : {};
     setOutcome();
     if (!isOther) return setChecked(config);
     let isWanted = true;
@@ -130,6 +131,8 @@ function Editor({config, saved, again}) {
     ${faults.map((fault) => html`<${Notice} kind="bad" key=${fault.line + fault.message}>Line ${fault.line}: ${fault.message}<//>`)}
     ${checked.warnings?.map((fault) => html`<${Notice} kind="warn" key=${fault.line + fault.message}>Line ${fault.line}: ${fault.message}<//>`)}
     ${saved && !isOther && html`<${Notice} kind="good">Saved <${Time} at=${saved} />.<//>`}
+    ${isOvertaken && !outcome &&
+    html`<${Notice} kind="warn">The file has changed since you began this text. Save replaces those changes, and Undo discards your text.<//>`}
     ${isOther &&
     html`<h3>What would change</h3>
       <pre class="diff" tabindex="0">${difference(config.text.split('\n'), text.split('\n')).map(

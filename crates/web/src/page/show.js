@@ -57,6 +57,9 @@ export const Time = ({at}) => html`<time dateTime=${at} title=${new Date(at).toS
 export const sentence = (text) =>
   /^(?!(vm-autoscale|journald|qm|pct)\b)[a-z][a-z'-]*(?![\w@/]|\.\w)/.test(text) ? text[0].toUpperCase() + text.slice(1) : text;
 
+/** The text for a tooltip, which cannot show code. */
+export const withoutBackticks = (text) => text?.replaceAll('`', '');
+
 /** The path of a guest in the API. */
 export const place = ({kind, vmid}) => `guests/${kind ?? 'qemu'}/${vmid}`;
 
@@ -78,7 +81,7 @@ export function Reading({unit, value, reading, form = size}) {
   const age = useNow((time) => time - Date.parse(at) > OLD && span(time - Date.parse(at)), at);
   if (value == null) {
     const why = reading?.unknown ?? 'unknown';
-    return html`<span class="unknown" title=${why}>–<span class="hidden"> ${why}</span></span>`;
+    return html`<span class="unknown" title=${withoutBackticks(why)}>–<span class="hidden"> ${why}</span></span>`;
   }
   if (!age) return html`<span>${form(unit, value)}</span>`;
   return html`<span class="old">${form(unit, value)} <small>${age} old</small></span>`;

@@ -3,11 +3,11 @@
 
 import {html} from './preact.js';
 import {findings, largerSize} from './advice.js';
-import {Actions} from './bulk.js';
+import {Actions, useRemedies} from './bulk.js';
 import {NAMES, RESOURCES, UNITS, configuredSize, shownSize} from './data.js';
 import {RangeBar} from './ranges.js';
 import {Command, TextWithCommands, amount, sentence} from './show.js';
-/** @import {Guest, Resource, Schemas} from './types.js' */
+/** @import {Guest, Resource} from './types.js' */
 
 /** The reasons that a guest has only while the node uses a part of its configured size. */
 const RECLAIMED = ['gives_way', 'lends', 'gets_back'];
@@ -42,15 +42,17 @@ function PresentSize({guest, resource}) {
   return html`<div><strong>Has ${now} ${has < configured ? 'of' : 'instead of'} the configured ${full}.</strong> ${cause(guest, resource, has - configured)}</div>`;
 }
 
-/** What the guest can reach of the range that was asked for. @param {{range?: NonNullable<Schemas['vm']['ranges']>[number]}} props */
-function Range({range}) {
+/** What the guest can reach of the range that was asked for. @param {{guest: Guest, resource: Resource, remedy: ReturnType<typeof useRemedies>}} props */
+function Range({guest, resource, remedy}) {
+  const range = guest.state?.ranges?.find((one) => one.resource === resource);
   if (!range) return null;
   const line = html`<${TextWithCommands} text=${sentence(range.text)} />`;
-  return html`<div class="range">${range.needs_attention ? html`<strong class="gap">${line}</strong>` : line}</div>`;
+  return html`<div class="range">${range.needs_attention ? html`<strong class="gap">${line}</strong>` : line}${remedy(guest, range)}</div>`;
 }
 
 /** @param {{guest: Guest, heading: string, only?: string[]}} props */
 export function SizeCard({guest, heading, only}) {
+  const remedy = useRemedies([guest]);
   return html`<section class="card">
     <div class="filters">
       <h2>${heading}</h2>
@@ -60,7 +62,7 @@ export function SizeCard({guest, heading, only}) {
       ${RESOURCES.map((resource) => html`<dt>${sentence(NAMES[resource])} <span class="verdict ${guest[resource].verdict}">${guest[resource].verdict}</span></dt>
         <dd>
           ${guest.state && html`<${RangeBar} guest=${guest} resource=${resource} />`}
-          <${Range} range=${guest.state?.ranges?.find((range) => range.resource === resource)} />
+          <${Range} ...${{guest, resource, remedy}} />
           <${PresentSize} guest=${guest} resource=${resource} />
           ${guest[resource].advised && html`<strong>Recommended: ${amount(UNITS[resource], guest[resource].advised)}. </strong>`}
           ${!guest[resource].advised && !guest.excluded && largerSize(guest[resource]) && `Recommended as a fixed size: ${amount(UNITS[resource], guest[resource].size)}. `}

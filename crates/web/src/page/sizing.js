@@ -23,7 +23,10 @@ const resized = (/** @type {Guest} */ guest) => permitted(guest, (resource) => g
 async function resize(guest, method, body) {
   /** @type {Answer<'sizes-set'>} */
   const answer = await send(guest, 'rightsize', body, method);
-  return {changed: RESOURCES.filter((resource) => answer[resource]), step: stepOf(answer, answer.done ? 'good' : 'info')};
+  const changed = RESOURCES.filter((resource) => answer[resource]);
+  const step = stepOf(answer, answer.done ? 'good' : 'info');
+  if (!changed.length) step.notDone ??= 'left out';
+  return {changed, step};
 }
 
 /** @param {Guest} guest @param {Resource[]} resources */
@@ -78,8 +81,17 @@ function maximum(guest, resource, input) {
 export const isTight = (guest) =>
   RESOURCES.map((resource) => guest[resource]).some(({grow_to: to, maximum: max, ceiling_is_pending: waits}) => to && !(waits && to <= (max ?? 0)));
 
+/** Names the power cycle in the preview of a preparation, whose text has only options that are pending already. @param {Guest} guest @param {Schemas['printout']} [printout] */
+export function powerCycleNote({kind, verdict, vmid}, printout) {
+  if (kind !== 'qemu' || verdict === 'stopped' || !printout?.has_changes) return undefined;
+  return `Most new settings apply only after a power cycle: \`qm reboot ${vmid}\``;
+}
+
 /** Stops managing the guest. @param {Guest} guest */
-export const release = async (guest, undoesPrepare = false) => stepOf(await send(guest, 'release', {undo_prepare: undoesPrepare}), 'good');
+export async function release(guest, undoesPrepare = false) {
+  const step = stepOf(await send(guest, 'release', {undo_prepare: undoesPrepare}), 'good');
+  return step.notDone && undoesPrepare ? {...step, note: 'The VM stays prepared. Choose "Undo the preparation" after the release.'} : step;
+}
 
 /** Takes back what `prepare` has changed. @param {Guest} guest */
 export const unprepare = async (guest) => stepOf(await send(guest, 'prepare', {undo: true}), 'good');
@@ -114,6 +126,12 @@ export const GROW = {
   </label>`}`,
   async preview(guest, input) {
     const named = RESOURCES.filter((resource) => maximum(guest, resource, input) !== '');
+    const askFor = (/** @type {readonly Resource[]} */ resources) => {
+      const fields = resources.map((resource) => `${NAMES[resource]} above the configured ${amount(UNITS[resource], configuredSize(guest, resource))}`);
+      return /** @type {Step} */ ({kind: 'warn', text: `Enter a maximum for ${fields.join(named.length ? ', and for ' : ', or for ')}.`});
+    };
+    const invalid = named.filter((resource) => !(Number(maximum(guest, resource, input)) > 0));
+    if (invalid.length) return askFor(invalid);
     const limitsWith = (/** @type {Schemas['manage']['earlier_limits']} */ earlier) =>
       Object.fromEntries(named.map((resource) => {
         const max = Math.ceil(Number(maximum(guest, resource, input)) * FIELDS[resource].size);
@@ -123,8 +141,7 @@ export const GROW = {
     const plan = await send(guest, 'manage', {...limitsWith({}), cpu_method: input.cpu_method, prepare: true, dry_run: true});
     const isAbove = (/** @type {Resource} */ resource) => plan.reach?.[resource];
     const tooLow = RESOURCES.some(isAbove) || named.length ? named.filter((resource) => !isAbove(resource)) : RESOURCES;
-    const fields = tooLow.map((resource) => `${NAMES[resource]} above the configured ${amount(UNITS[resource], configuredSize(guest, resource))}`);
-    if (fields.length) return {kind: 'warn', text: `Enter a maximum for ${fields.join(named.length ? ', and for ' : ', or for ')}.`};
+    if (tooLow.length) return askFor(tooLow);
     // A limit replaces both ends of the earlier one.
     const limits = {...limitsWith(plan.earlier_limits), cpu_method: input.cpu_method};
     const run = async () => {
@@ -132,7 +149,7 @@ export const GROW = {
       const done = await send(guest, 'manage', {...limits, prepare: true});
       return {...stepOf(done, 'good'), undo: done.printout && (() => undoGrow(guest, done, limits))};
     };
-    const isDue = named.length || plan.printout?.has_changes || !guest.managed;
-    return {...stepOf(plan, 'info'), run: isDue ? run : undefined};
+    const isDue = named.length || input.cpu_method || plan.printout?.has_changes || !guest.managed;
+    return {...stepOf(plan, 'info'), note: powerCycleNote(guest, plan.printout), run: isDue ? run : undefined};
   },
 };

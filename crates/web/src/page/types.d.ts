@@ -6,6 +6,7 @@ export type Schemas = components['schemas'];
 export type Overview = Schemas['overview'];
 export type Need = Schemas['report']['guests'][number];
 export type Resource = Schemas['resource'];
+export type Range = NonNullable<Schemas['vm']['ranges']>[number];
 export type Recommended = Schemas['recommendations'][number];
 
 /** A guest of the report. `state` is the agent's latest decision about a managed one, and `may` has the user's permitted actions. */

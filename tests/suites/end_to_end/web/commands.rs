@@ -54,6 +54,7 @@ fn a_vm_is_prepared_grown_and_released_with_the_words_of_the_commands() {
         "VM 117 gets other args",
         "args: a virtio-mem device",
         "only root can change",
+        "only after a power cycle",
         "Nothing has changed yet",
     ] {
         browser.says(text);
@@ -86,12 +87,13 @@ fn a_vm_is_prepared_grown_and_released_with_the_words_of_the_commands() {
 
     open_guest(&browser, 117, "managed");
     browser.click("Release…");
-    browser.says("Also undo");
+    browser.says("more than its configured 4 GiB. The release waits");
+    browser.says("The VM stays prepared");
     browser.click("Release 1 guest");
-    for text in ["Finished: 1 done, 1 to check", "WARN", "stays as prepared"] {
-        browser.says(text);
-    }
+    browser.says("Finished: 0 done, 1 waiting.");
     browser.click("Close");
+    play.shell("load 117 memory 1GiB");
+    browser.says("117 is not managed on pve1");
     browser.click("Undo the preparation…");
     browser.click("Undo the preparation of 1 guest");
     for text in ["Finished: 1 done", "A power cycle is due for 117"] {
@@ -117,18 +119,57 @@ fn the_preview_of_a_preparation_is_that_of_the_command() {
     browser.run("document.querySelector('.maximum input').select()");
     browser.press("1");
     browser.says("Enter a maximum for CPU above the configured");
+    browser.run("document.querySelectorAll('.maximum input')[1].select()");
+    browser.press("-1");
+    browser.says("Enter a maximum for memory above the configured");
+
+    // Back closes the dialog.
+    browser.run("history.back()");
+    browser.says("106 is not managed");
+    eventually("the dialog is closed", || {
+        browser.run("return document.querySelector('dialog')").is_null()
+    });
+
+    // A phone shows the button that confirms.
+    browser.resize(360, 560);
+    browser.click("Let it grow…");
+    browser.says("Nothing has changed yet");
+    let is_visible = "const button = document.querySelector('dialog .main'), {left, bottom} = button.getBoundingClientRect();
+        return document.elementFromPoint(left + 10, bottom - 2) == button";
+    assert_eq!(browser.run(is_visible), true);
     browser.click("Cancel");
+    browser.resize(1440, 900);
 
     // A faulty address leaves the page working.
-    browser.run("location.hash = '#/vm/105?from=x&to=y'");
+    browser.run("location.hash = '#/vm/105?from=x&to=y&span=constructor'");
     browser.says("105 is not managed");
     browser.says("Drag in a chart to zoom in");
+
+    // The remedy of a range is a button, on the start page and on the page of the guest.
+    configure(
+        &mut play,
+        "{select: {vms: [117]}, vms: {117: {memory: {max: 200%}}, 106: {memory: {max: 50%}}}}",
+    );
+    browser.click("Guests");
+    browser.click("Prepare…");
+    has_preview_of(&mut play, &browser, 117);
+    confirm(&browser, "Prepare 1 guest", 1);
+    browser.click("Close");
+    eventually("only the power cycle is left", || {
+        let range = browser.run("return document.querySelector('.ranges .range')?.innerText");
+        range.as_str().is_some_and(|it| it.contains("qm reboot 117") && !it.contains("Prepare…"))
+    });
+    play.shell("vm-autoscale manage 106; true");
+    open_guest(&browser, 106, "managed");
+    browser.click("Raise the maximum…");
+    browser.says("Let 1 guest grow");
+    browser.says("Can grow while running");
     play.end();
 }
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn a_container_that_kept_its_growth_can_be_released_again() {
+fn the_release_of_a_container_waits_until_it_no_longer_uses_its_growth() {
     let (mut play, browser) = Play::open(&[]);
     let size = "pct config 204 | grep ^memory";
     let configured = play.shell(size);
@@ -136,17 +177,21 @@ fn a_container_that_kept_its_growth_can_be_released_again() {
     play.shell("load 204 memory 2.5GiB");
     until(&mut play, &format!("{size} | grep -qvx '{}'", configured.trim()));
     open_guest(&browser, 204, "managed");
-    browser.click("Release…");
-    browser.click("Release 1 guest");
-    browser.says("Finished: 1 done, 1 to check");
-    browser.click("Close");
+    eventually("the page has the need", || {
+        let need = browser.run("return parseFloat(document.querySelectorAll('.facts')[1]?.querySelector('dd').innerText)");
+        need.as_f64().is_some_and(|gib| (2.3..3.0).contains(&gib))
+    });
     browser.says("instead of the configured");
-
-    // The load falls by 100 MiB a second.
-    play.shell("load 204 memory 0.3GiB && sleep 25");
     browser.click("Release…");
+    browser.says("more than its configured 2 GiB. The release waits");
     browser.click("Release 1 guest");
-    browser.says("Finished: 1 done.");
+    browser.says("Finished: 0 done, 1 waiting.");
+    browser.says("the guest still uses its growth");
+    browser.click("Close");
+    browser.says("204 is managed on pve1");
+
+    play.shell("load 204 memory 0.3GiB");
+    browser.says("204 is not managed on pve1");
     until(&mut play, &format!("{size} | grep -qx '{}'", configured.trim()));
     play.end();
 }

@@ -3,10 +3,13 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
+use pve_sim::node::command::Command;
+
 use super::browser::Browser;
 use super::site::{ROOT, Site};
 use crate::support::{QUICK, eventually};
 
+const FILE: &str = "etc/pve/vm-autoscale/config.yaml";
 const TAB: &str = "\u{E004}";
 const ENTER: &str = "\u{E007}";
 
@@ -81,6 +84,12 @@ fn an_order_is_confirmed_by_keyboard_and_its_outcome_stays() {
     confirm();
     browser.says("VM 101 is not managed on pve1");
     browser.says("Finished: 1 done");
+    // The button is gone, so the view gets the focus.
+    assert_eq!(browser.run("return document.activeElement.innerText"), "Close");
+    browser.press(ENTER);
+    eventually("the view has the focus", || {
+        browser.run("return document.activeElement.id") == "main"
+    });
 }
 
 /// The first event stream is dead: it delivers nothing and reports no error, as after the computer has slept. The agent
@@ -132,8 +141,27 @@ fn a_configuration_that_is_not_saved_survives_a_switch_to_another_view() {
     browser.says("Events of the node");
     browser.run("location.hash = '#/config'");
     browser.says("What would change");
+    assert!(!browser.text().contains("The file has changed"));
+
+    browser.click("Events");
+    browser.says("Events of the node");
+    site.node.write(FILE, "record_in_notes: false\n");
+    browser.click("Configuration");
+    for text in ["The file has changed since", "- record_in_notes: false", "+ check_interval: 2s"] {
+        browser.says(text);
+    }
     browser.click("Undo");
     eventually("the text is that of the file", || {
-        browser.run("return document.querySelector('textarea').value") == ""
+        browser.run("return document.querySelector('textarea').value") == "record_in_notes: false\n"
     });
+
+    // Without quorum, the file stays as it is, and so does the draft.
+    site.node.control(&Command::Quorum { quorate: false });
+    browser.write_into_the_editor("check_interval: 3s\n");
+    browser.click("Save");
+    browser.says("no quorum");
+    let text = browser.text();
+    assert!(text.contains("+ check_interval: 3s") && !text.contains("Saved"), "{text}");
+    assert_eq!(site.node.read(FILE), "record_in_notes: false\n");
+    site.node.control(&Command::Quorum { quorate: true });
 }

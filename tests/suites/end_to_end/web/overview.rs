@@ -85,6 +85,38 @@ fn a_size_is_offered_only_with_enough_data_and_the_right_to_set_it() {
     assert_eq!(browser.complaints(), [""; 0]);
 }
 
+/// Lets the agent leave VM 101 out after its preview, and holds back the overviews from then on.
+const LEFT_OUT: &str = "{
+const send = fetch;
+let isSet = false;
+window.fetch = async (path, request) => {
+  if (isSet && path.includes('/overview')) await new Promise((done) => (window.answer = () => ((isSet = false), done())));
+  if (!path.endsWith('/101/rightsize')) return send(path, request);
+  isSet = !JSON.parse(request.body).dry_run;
+  const data = isSet ? {done: true} : {memory: {from: 2048, to: 1536}};
+  return Response.json({data, printout: {text: 'Left out, memory of 101', has_warning: isSet, has_changes: !isSet}});
+};
+}";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn a_guest_that_is_left_out_is_not_done_and_a_slow_overview_has_a_sign() {
+    let site = Site::with("profiles: {default: {mode: observe}}\n", &[]);
+    let browser = Browser::open(1280, false);
+    browser.before_each_page(ADVISED);
+    browser.before_each_page(LEFT_OUT);
+    browser.go_as(ROOT, &format!("{}#/vm/101", site.url()));
+    browser.click("Set this size…");
+    browser.click("Set the size of 1 guest");
+    browser.says("Finished: 0 done, 1 left out.");
+    browser.click("Close");
+    browser.says("Loading the new state");
+    eventually("the overview has arrived", || {
+        browser.run("window.answer?.()");
+        !browser.text().contains("Loading the new state")
+    });
+}
+
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_user_who_may_only_see_a_guest_is_offered_nothing() {

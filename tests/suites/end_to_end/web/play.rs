@@ -2,13 +2,14 @@
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::browser::Browser;
 use super::scenarios::{picture_of_manual, pictures};
 use super::site::ROOT;
-use crate::support::eventually;
+use crate::support::{eventually, eventually_within};
 
 /// `pve-sim play --page`. Its shell ends with its input, also after a panic.
 pub(super) struct Play {
@@ -277,5 +278,39 @@ fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_make_it_possible(
     browser.says("is offline");
     let text = browser.text();
     assert!(!text.contains("21 guests"), "{text}");
+    play.end();
+}
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn a_failed_node_and_its_guests_are_named_and_no_longer_counted() {
+    let (mut play, browser) = Play::open(&["--nodes", "3"]);
+    browser.click("350 dns3");
+    browser.says("350 is not managed on pve3");
+    play.shell("power off pve3");
+    // A report would take a minute.
+    eventually_within(Duration::from_secs(30), "the page names the failed node", || {
+        browser.text().to_lowercase().contains("no answer from pve3")
+    });
+    assert!(!browser.text().contains("Manage…"));
+
+    browser.click("Cluster");
+    browser.says("Its guests are not listed: the node is offline; it has");
+    let text = browser.text();
+    let line = text.lines().find(|line| line.contains("; it has")).unwrap();
+    assert!(line.contains("350") && line.matches("offline").count() == 1, "{line}");
+    assert!(!text.contains('`'), "{text}");
+
+    // Without quorum, only the guests of this node are left.
+    let count = "ls $PVE_SIM_ROOT/etc/pve/local/{qemu-server,lxc}/*.conf | wc -l";
+    eventually("HA has moved two guests here", || {
+        play.shell(count).trim().parse::<u32>().unwrap() >= 9
+    });
+    play.shell("power off pve2");
+    let guests = format!("{} guests, none managed", play.shell(count).trim());
+    browser.says("No quorum");
+    browser.says(&format!("Cluster {guests}"));
+    browser.click("Node");
+    browser.says(&format!("pve1 {guests}"));
     play.end();
 }

@@ -104,7 +104,7 @@ fn a_user_of_proxmox_ve_sees_only_the_vms_and_actions_that_the_login_grants() {
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_recommendation_is_applied_unless_it_has_changed() {
-    let site = Site::with(RECOMMEND, &[]);
+    let mut site = Site::with(RECOMMEND, &[]);
     let browser = Browser::open(1280, false);
     browser.go_as(ALICE, &site.url());
     browser.says("Recommended changes");
@@ -123,6 +123,15 @@ fn a_recommendation_is_applied_unless_it_has_changed() {
     browser.says("VM 101: 1 core → ");
     browser.go(&format!("{}#/vm/101", site.url()));
     browser.says("Apply by alice@pve");
+
+    // The remedy beside the range does the same.
+    site.node.write_config(&RECOMMEND.replace("min: 4", "min: 8"));
+    site.agent.take().unwrap().stop();
+    site.agent = Some(site.node.daemon());
+    browser.says("→ 8 cores");
+    browser.click("Apply…");
+    super::play::confirm(&browser, "Apply the change of 1 guest", 1);
+    assert_eq!(site.node.vm(101).vcpus, 8);
 }
 
 #[test]
