@@ -190,7 +190,9 @@ fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
     browser.says("Can grow while running: 2 cores to 6 cores");
     assert_eq!(play.shell(FILES), pending, "a preview");
     confirm(&browser, "Let 1 guest grow", 1);
-    assert!(play.shell("qm config 117").contains("cores: 6"));
+    browser.says("CPU can reach 2 of the 6 cores that you allow");
+    let config = play.shell("qm config 117");
+    assert!(config.contains("maxcpus=") && config.contains("cores: 2"), "{config}");
     browser.click("Undo");
     browser.says("Finished: 1 undone");
     assert_eq!(play.shell(FILES), pending);
