@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 
 use nix::sys::signal::Signal;
 
+use crate::support::scenario::{OtherSpec, Scenario};
 use crate::support::{Daemon, Node, Vm, eventually};
 
 const INSTALLED: &str = include_str!("../../../etc/vm-autoscale/config.yaml");
@@ -132,4 +133,29 @@ fn a_value_in_place_of_a_section_gets_the_right_form() {
     let check = node.agent(["check-config"]);
     let text = format!("{}{}", check.stdout, check.stderr);
     assert!(text.contains("write `cooldown: {down: …, up: …}`, where down is"), "{text}");
+}
+
+#[test]
+fn a_guest_that_would_lose_its_range_on_another_node_is_named_once() {
+    const RANGE: &str = "vms: {117: {cpu: {max: 4}}}\n";
+    const WARNING: &str = "the range of 117 is only in this node's";
+    let in_cluster = |scenario: &mut Scenario| {
+        scenario.node.cluster = Some("lab".to_owned());
+        let other = OtherSpec { online: true, cpus: 16, memory_mib: 65536, memory_free_mib: 60000 };
+        scenario.others.insert("pve2".to_owned(), other);
+    };
+    let node = Node::shaped(in_cluster, [Vm::new(117), Vm::stock(118)]);
+    node.write_config(RANGE);
+    let daemon = node.daemon();
+    daemon.says(WARNING);
+    daemon.signal(Signal::SIGHUP);
+    daemon.await_decisions(4);
+    assert_eq!(daemon.log().matches(WARNING).count(), 1, "{}", daemon.log());
+    assert!(node.agent(["doctor"]).stdout.contains(WARNING));
+
+    node.write("etc/pve/vm-autoscale/config.yaml", RANGE);
+    assert!(!node.agent(["doctor"]).stdout.contains(WARNING));
+    node.write_config("select: {vms: [118]}\n");
+    daemon.signal(Signal::SIGHUP);
+    daemon.says("a migration or a failover to pve2 would end the scaling of guest 118");
 }
