@@ -141,7 +141,7 @@ pub(crate) struct Dated {
 
 /// A node whose agent did not answer.
 #[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "MissingNode")]
+#[schemars(rename = "SilentNode")]
 pub struct Missing {
     pub(crate) node: NodeName,
     pub(crate) why: String,
