@@ -70,6 +70,20 @@ it_lets_the_cluster_choose_the_tags_after_an_upgrade() {
   same "$(tail -n 3 "$file")" $'select:\n  # tags: [autoscale]\n  vms: [117]'
 }
 
+it_replaces_the_file_of_the_last_release_only_if_nobody_has_edited_it() {
+  install_old
+  local file=$root/etc/vm-autoscale/config.yaml released=$here/../../data/releases/f51ab2ee/installed.yaml
+  cat "$released" >"$file"
+  install_new
+  cmp "$file" "$here/../../../etc/vm-autoscale/config.yaml"
+  same "$(stat -c %a "$file")" 640
+
+  cat "$released" >"$file"
+  edit_config
+  in_root apt-get install -qy --reinstall /packages/new.deb
+  same "$(cat "$file")" "$(cat "$released" && echo 'check_interval: 7s')"
+}
+
 it_ships_no_part_of_the_simulated_node() {
   dpkg-deb -c "$DEB" | does_not_say 'pve-sim'
 }
