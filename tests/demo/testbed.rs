@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, mkdtemp};
+use nix::unistd::{Pid, Uid, mkdtemp};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
@@ -200,11 +200,15 @@ fn send(root: &Path, subject: &str, order: &Order) -> Result<PathBuf> {
 
 /// Starts the agent on the node under `root`. Returns after its first decision.
 async fn start_agent(root: &Path) -> Result<Child> {
-    let agent = start(
-        Command::new(root.join("usr/bin/vm-autoscale")).args(["run", "--root"]),
-        root,
-        &root.join(STATE_DIR).join("agent.log"),
-    )?;
+    let program = root.join("usr/bin/vm-autoscale");
+    let mut command = Command::new(&program);
+    // Without quorum, /etc/pve refuses root too. The simulator's directories do that only for a root without these capabilities.
+    if Uid::effective().is_root() {
+        command = Command::new("setpriv");
+        command.args(["--bounding-set=-dac_override,-dac_read_search", "--"]).arg(program);
+    }
+    let log = root.join(STATE_DIR).join("agent.log");
+    let agent = start(command.args(["run", "--root"]), root, &log)?;
     appears(&root.join("run/vm-autoscale/state.json")).await?;
     Ok(agent)
 }

@@ -314,5 +314,12 @@ fn a_failed_node_and_its_guests_are_named_and_no_longer_counted() {
     browser.says(&format!("Cluster {guests}"));
     browser.click("Node");
     browser.says(&format!("pve1 {guests}"));
+
+    browser.run("location.hash = '#/config'");
+    browser.says("Active settings");
+    browser.write_into_the_editor("check_interval: 3s\n");
+    browser.click("Save");
+    browser.says("no quorum");
+    play.shell("! grep -s 3s $PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml");
     play.end();
 }
