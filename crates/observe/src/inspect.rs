@@ -5,15 +5,15 @@ use std::time::Duration;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
-    Capabilities, CapabilityCause, Mib, Moment, NodeName, Power, Reading, VmId, VmView,
+    Capabilities, CapabilityCause, Mib, Moment, NodeName, Power, VmId, VmView,
 };
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::pmxcfs;
-use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
 
 use super::container;
-use super::guest::{self, GuestSystem, StatsTracker};
+use super::guest::{GuestSystem, StatsTracker};
+use super::running::{RunningVm, memory_need};
 
 /// The number of attempts if the QMP monitor serves another client or answers late.
 const TRIES: u32 = 5;
@@ -98,29 +98,24 @@ impl VmReadings {
         check_readable(vm, config)?;
 
         let read = move |layout: &Layout| {
-            let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
-
-            Ok(process.map(|process| {
-                let threads = process.vcpu_threads().map(|threads| threads.len() as u32);
-                let is_new = process.uptime().is_ok_and(|uptime| uptime < VmView::LONGEST_BOOT);
-                (threads.ok(), process.deflates_on_oom(), is_new)
-            }))
+            let running = RunningVm::find(layout, vm)?;
+            let vcpus = running.as_ref().and_then(RunningVm::vcpus);
+            Ok((running, vcpus))
         };
-        let process = read_files(layout, vm, read).await?;
-        let answers = match process {
+        let (running, vcpus) = read_files(layout, vm, read).await?;
+        let answers = match running {
             Some(_) => Some(monitor_answers(layout, vm).await),
             None => None,
         };
         let answers = answers.filter(|it| {
             !it.as_ref().is_ok_and(|answers| crate::vm::is_only_backup(config, answers))
         });
-        let (vcpus, deflates_on_oom, may_be_booting) = process.unwrap_or_default();
         Ok(Self {
             at: clock::now(),
             answers,
-            vcpus: vcpus.filter(|count| *count > 0),
-            deflates_on_oom,
-            may_be_booting,
+            vcpus,
+            deflates_on_oom: running.as_ref().is_some_and(|it| it.process.deflates_on_oom()),
+            may_be_booting: running.is_some_and(|it| it.uptime < VmView::LONGEST_BOOT),
             offline: None,
         })
     }
@@ -168,14 +163,10 @@ impl VmReadings {
     /// The least size of the balloon for the guest with this `config`. It includes DIMMs that the guest has not brought
     /// online, as the size of the balloon does.
     pub fn need(&self, config: &VmConfig) -> Result<Mib, String> {
-        let answers = self.answers.clone().ok_or(CapabilityCause::NotRunning)??;
-        let both = answers.allocated()?.zip(answers.guest_stats?);
-        let (allocated, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
+        let answers = self.answers.as_ref().ok_or(CapabilityCause::NotRunning)?;
+        let answers = answers.as_ref().map_err(String::clone)?;
         let mut tracker = StatsTracker::new(GuestSystem::of(config, self.deflates_on_oom));
-        match guest::need((allocated, None), &stats, self.at, &mut tracker) {
-            Reading::Known { value, .. } => Ok(value.need),
-            Reading::Unknown(why) => Err(why),
-        }
+        Ok(memory_need(answers, None, self.at, &mut tracker)?.need)
     }
 }
 

@@ -19,6 +19,7 @@ mod other_guests;
 mod other_nodes;
 mod reader;
 mod recent;
+mod running;
 mod strain;
 mod survey;
 mod unreadable_items;

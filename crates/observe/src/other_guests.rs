@@ -15,11 +15,11 @@ use vm_autoscale_model::{
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
-use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::{ContainerCgroup, qmp};
 
 use super::files::GuestEntry;
 use super::reader::{Depth, FileId, READ_EVERY, file_id};
+use super::running::RunningVm;
 
 /// One reading of such a guest.
 #[derive(Debug, Clone, Copy, Default)]
@@ -28,6 +28,8 @@ pub(super) struct OtherReading {
     pub(super) runs: bool,
     /// The memory that a VM which runs, or may run, has according to its configuration.
     size: Option<Mib>,
+    /// Whether such a VM has a balloon that can return memory to the node.
+    has_balloon: bool,
     /// The `memory` of a running container.
     container_limit: Mib,
     /// Whether the guest is a VM that has just started or migrated in.
@@ -47,10 +49,8 @@ pub(super) struct OtherReading {
 pub(super) struct OtherGuest {
     pid_file: Option<FileId>,
     read: Option<(Duration, OtherReading)>,
-    /// The control group of a VM whose process was found with this pid file. Its files stay open.
-    group: Option<Cgroup>,
-    /// The time at which the process was found, its uptime then, and whether it has resumed a guest.
-    found: Option<(Duration, Duration, bool)>,
+    /// The VM that was found with this pid file, and the time of that.
+    found: Option<(Duration, RunningVm)>,
     /// Whether the guest is known to have executed in that process.
     has_executed: bool,
 }
@@ -77,11 +77,10 @@ impl OtherGuest {
             return reading;
         }
         if !is_same {
-            self.group = None;
             self.found = None;
             self.has_executed = false;
         }
-        let resources = resources_of(layout, vm, listed, &mut self.group);
+        let resources = self.resources(layout, vm, listed, at);
         let mut reading = OtherReading {
             resources,
             runs: runs(layout, vm, listed.kind, resources),
@@ -92,18 +91,11 @@ impl OtherGuest {
             reading.container_limit = configured_maximum(listed).untouched;
         }
         if reading.runs
-            && let Some(group) = &self.group
+            && let Some((found_at, running)) = &self.found
             && let Ok(config) = &listed.config
         {
-            let find = || {
-                let process = QemuProcess::find(layout, vm).ok()??;
-                Some((at, process.uptime().ok()?, process.is_resumed()))
-            };
-            self.found = self.found.or_else(find);
-            reading.is_resumed = self.found.is_some_and(|(.., is_resumed)| is_resumed);
-            let uptime = self
-                .found
-                .map_or(Duration::MAX, |(then, uptime, _)| uptime + at.saturating_sub(then));
+            reading.is_resumed = running.process.is_resumed();
+            let uptime = running.uptime.saturating_add(at.saturating_sub(*found_at));
             let phase = RunPhase::of(config.lock.as_deref(), uptime, || {
                 self.has_executed = self.has_executed || has_executed(layout, vm);
                 self.has_executed
@@ -112,11 +104,49 @@ impl OtherGuest {
             self.has_executed |= phase == RunPhase::Running;
             match phase {
                 RunPhase::OnlyBackup => reading = OtherReading::default(),
-                _ => reading.add_memory(config, group, phase, uptime),
+                _ => reading.add_memory(config, &running.group, phase, uptime),
             }
         }
         self.read = Some((at, reading));
         reading
+    }
+
+    /// The resources of the guest; zero if it does not run. A guest with an unreadable pid file counts as running.
+    /// While the control group of a VM exists, its process is not looked up again.
+    fn resources(
+        &mut self,
+        layout: &Layout,
+        vm: VmId,
+        listed: &GuestEntry,
+        at: Duration,
+    ) -> Unselected {
+        if listed.kind == GuestKind::Lxc {
+            // Containers share the CPUs of the node, so no CPU is allocated to them.
+            let memory = configured_maximum(listed).untouched;
+            let untouched = growth_capacity(&ContainerCgroup::new(layout, vm), memory);
+            return Unselected { cores: Cores::ZERO, untouched };
+        }
+        let config = listed.config.as_ref().ok().filter(|config| config.size_problem.is_none());
+        let configured = |config: &VmConfig, used| Unselected {
+            cores: config.cores_given(),
+            untouched: unoccupied_memory(used, config, config.is_pinned(), config.memory_given()),
+        };
+        if let Some(config) = config
+            && let Some((_, running)) = &self.found
+            && let Ok(used) = running.group.memory()
+        {
+            return configured(config, Some(used));
+        }
+        self.found = None;
+        let running = match RunningVm::find(layout, vm) {
+            Ok(None) => return Unselected::default(),
+            found => found.ok().flatten(),
+        };
+        let Some(config) = config else {
+            return by_process(layout, vm, running.as_ref(), listed.last_config());
+        };
+        self.found = running.map(|running| (at, running));
+        configured(config, Cgroup::new(layout, vm).memory().ok())
     }
 }
 
@@ -130,8 +160,9 @@ impl OtherReading {
         }
     }
 
-    /// Adds what the start and the auto-ballooning of a running VM mean for the node.
+    /// Adds what the balloon, the start and the auto-ballooning of a running VM mean for the node.
     fn add_memory(&mut self, config: &VmConfig, group: &Cgroup, phase: RunPhase, uptime: Duration) {
+        self.has_balloon = config.has_balloon() && !config.is_pinned();
         let may_start = phase == RunPhase::Starting;
         let is_auto_ballooned = config.auto_ballooning().can_lower() && !config.is_pinned();
         if !may_start && !is_auto_ballooned {
@@ -168,6 +199,7 @@ pub(super) fn sum(
         if let Some(size) = guest.size {
             let above_minimum = guest.above_minimum.unwrap_or_default();
             demand.sizes.insert(*vm, size + above_minimum);
+            demand.has_balloons |= guest.has_balloon;
         }
         if guest.is_starting {
             demand.starting = demand.starting + guest.resources.untouched;
@@ -237,44 +269,6 @@ fn configured_maximum(listed: &GuestEntry) -> Unselected {
     Unselected { cores: config.cores_given(), untouched: config.memory_given() }
 }
 
-/// The resources of one guest; zero if it does not run. A guest with an unreadable pid file counts as running.
-/// While the control group of a `running` VM exists, its process is not looked up again.
-fn resources_of(
-    layout: &Layout,
-    vm: VmId,
-    listed: &GuestEntry,
-    running: &mut Option<Cgroup>,
-) -> Unselected {
-    if listed.kind == GuestKind::Lxc {
-        // Containers share the CPUs of the node, so no CPU is allocated to them.
-        let memory = configured_maximum(listed).untouched;
-        return Unselected {
-            cores: Cores::ZERO,
-            untouched: growth_capacity(&ContainerCgroup::new(layout, vm), memory),
-        };
-    }
-    let config = listed.config.as_ref().ok().filter(|config| config.size_problem.is_none());
-    let configured = |config: &VmConfig, used| Unselected {
-        cores: config.cores_given(),
-        untouched: unoccupied_memory(used, config, config.is_pinned(), config.memory_given()),
-    };
-    if let Some(config) = config
-        && let Some(Ok(used)) = running.as_ref().map(Cgroup::memory)
-    {
-        return configured(config, Some(used));
-    }
-    *running = None;
-    let process = match QemuProcess::find(layout, vm) {
-        Ok(None) => return Unselected::default(),
-        Ok(process) => process,
-        Err(_) => None,
-    };
-    match config {
-        Some(config) => configured(config, running.insert(Cgroup::new(layout, vm)).memory().ok()),
-        None => by_process(layout, vm, process.as_ref(), listed.last_config()),
-    }
-}
-
 /// The memory that a container may allocate before the agent can react; all of its `memory` if this cannot be read.
 pub(super) fn growth_capacity(group: &ContainerCgroup, memory: Mib) -> Mib {
     group.growth_capacity().unwrap_or_else(|_| match group.run_state() {
@@ -287,12 +281,12 @@ pub(super) fn growth_capacity(group: &ContainerCgroup, memory: Mib) -> Mib {
 fn by_process(
     layout: &Layout,
     vm: VmId,
-    process: Option<&QemuProcess>,
+    running: Option<&RunningVm>,
     last: Option<&VmConfig>,
 ) -> Unselected {
-    let threads = process.and_then(|process| process.vcpu_threads().ok());
-    let vcpus = threads.map(|threads| threads.len() as u32).filter(|n| *n > 0);
-    let vcpus = vcpus.or(last.map(VmConfig::plugged_vcpus)).unwrap_or(0);
+    let process = running.map(|running| &running.process);
+    let vcpus =
+        running.and_then(RunningVm::vcpus).or(last.map(VmConfig::plugged_vcpus)).unwrap_or(0);
     let limit = Cgroup::new(layout, vm).cpu_limit().ok().flatten();
     let cores = Cores::whole(vcpus);
     let launch = process.and_then(|process| process.launch().ok());
@@ -398,8 +392,33 @@ mod tests {
                 config: config.map(parse).map_err(str::to_owned),
                 last: last.map(parse),
             };
-            let resources = resources_of(&self.layout, self.vm, &listed, &mut None);
+            let resources =
+                OtherGuest::default().resources(&self.layout, self.vm, &listed, Duration::ZERO);
             (resources.cores.as_f64(), resources.untouched.0)
+        }
+    }
+
+    #[test]
+    fn only_a_vm_with_a_working_balloon_could_share_its_memory() {
+        let testbed = Testbed::new();
+        for (options, shares) in [("", true), ("balloon: 0\n", false), ("hugepages: 2\n", false)] {
+            let config = Arc::new(VmConfig::parse(&format!("memory: 8192\n{options}")));
+            let listed = GuestEntry {
+                owner: testbed.node.clone(),
+                kind: GuestKind::Qemu,
+                config: Ok(config),
+                last: None,
+            };
+            let reading = OtherGuest::default().read_resources(
+                &testbed.layout,
+                testbed.vm,
+                &listed,
+                Duration::ZERO,
+                Depth::All,
+            );
+            let (_, demand) =
+                sum(&[(testbed.vm, reading)].into(), Vec::new(), AutoBallooned::default().target);
+            assert_eq!(demand.has_balloons, shares, "{options}");
         }
     }
 

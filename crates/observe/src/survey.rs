@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::container::{ContainerPressure, Kills, container_power};
-use super::guest::{self, GuestSystem, StatsTracker};
+use super::container::{ContainerPressure, Kills};
+use super::guest::{GuestSystem, StatsTracker};
 use super::inspect::own_cache;
+use super::running::{Running, RunningVm, memory_need};
 use super::vm::cache_misses::CacheMisses;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
@@ -20,7 +21,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_options::VmConfig;
 use vm_autoscale_pve::container::ContainerMemory;
-use vm_autoscale_pve::{Cgroup, ContainerCgroup, HaltPolling, QemuProcess, pmxcfs, qmp};
+use vm_autoscale_pve::{HaltPolling, QemuProcess, pmxcfs, qmp};
 
 /// The number of guests that are read at the same time.
 const AT_A_TIME: usize = 8;
@@ -250,21 +251,12 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
     let config = Arc::clone(guest.valid_config().map_err(Power::Unknown)?);
     let mut reading = GuestReading::unmeasured(guest, Power::Running);
     let mut container = None;
-    let (group, process) = match reading.guest.kind {
-        GuestKind::Qemu => {
-            let process =
-                QemuProcess::find(layout, id).map_err(|e| Power::Unknown(e.to_string()))?;
-            let process = process.ok_or(Power::Stopped)?;
-            let group = Cgroup::new(layout, id);
+    let (group, process) = match Running::find(layout, id, reading.guest.kind)? {
+        Running::Vm(RunningVm { process, group, .. }) => {
             reading.occupied = group.memory().ok().map(|memory| memory.occupied(&config));
             (group, Some(process))
         }
-        GuestKind::Lxc => {
-            let group = ContainerCgroup::new(layout, id);
-            let power = container_power(layout, id, &group);
-            if power != Power::Running {
-                return Err(power);
-            }
+        Running::Container(group) => {
             let memory = group.memory().map_err(|e| e.to_string());
             reading.cores = reading.cores.or_else(|| group.cpus().ok().map(Cores::whole));
             reading.occupied = memory.as_ref().ok().map(|memory| memory.occupied());
@@ -315,34 +307,23 @@ async fn read_monitor(
     let system = counters.statistics.system();
     counters.cache_misses.record(clock::now(), &answers, system);
     reading.cache_misses = counters.cache_misses.per_second();
-    let is_stopped = reading
-        .guest
-        .config
-        .as_ref()
-        .is_ok_and(|config| crate::vm::is_only_backup(config, &answers));
-    let allocated = answers.allocated();
-    if let Some(status) = answers.status.ok().filter(|status| !status.running) {
-        let why = format!("the VM has the state {}", status.word);
+    if let Ok(status) = &answers.status
+        && !status.running
+    {
+        let is_stopped = crate::vm::is_only_backup(reading.guest.valid_config()?, &answers);
         reading.cpu_need = None;
-        reading.power = if is_stopped { Power::Stopped } else { Power::Suspended(status.word) };
-        return Err(why);
+        reading.power =
+            if is_stopped { Power::Stopped } else { Power::Suspended(status.word.clone()) };
+        return Err(format!("the VM has the state {}", status.word));
     }
-    let both = allocated?.zip(answers.guest_stats?);
-    let (allocated, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
-    reading.memory = Some(allocated);
-    reading.may_be_cache = system == GuestSystem::Linux && own_cache(&stats).is_some();
-    match guest::need(
-        (allocated, answers.memory.ok()),
-        &stats,
-        clock::now(),
-        &mut counters.statistics,
-    ) {
-        Reading::Known { value, .. } => {
-            reading.pressure = value.pressure;
-            reading.out_of_memory = value.out_of_memory;
-            reading.kills = counters.statistics.kills().unwrap_or(0);
-            Ok(value.need)
-        }
-        Reading::Unknown(why) => Err(why),
+    if let Ok(Some(stats)) = &answers.guest_stats {
+        reading.memory = answers.allocated()?.or(reading.memory);
+        reading.may_be_cache = system == GuestSystem::Linux && own_cache(stats).is_some();
     }
+    let memory = answers.memory.clone().ok();
+    let need = memory_need(&answers, memory, clock::now(), &mut counters.statistics)?;
+    reading.pressure = need.pressure;
+    reading.out_of_memory = need.out_of_memory;
+    reading.kills = counters.statistics.kills().unwrap_or(0);
+    Ok(need.need)
 }

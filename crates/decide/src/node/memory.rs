@@ -291,7 +291,7 @@ impl NodeMemory {
             peaks: peaks(snapshot, learned),
             stopped: stopped(snapshot, learned),
             boots: boots(snapshot, learned),
-            has_vms_without_range: !snapshot.host.demand.sizes.is_empty(),
+            has_vms_without_range: snapshot.host.demand.has_balloons,
             failed_plugs: failed_plugs(snapshot, learned, now),
             expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
             just_stopped: learned.just_stopped.record(&terms.sizes, now),

@@ -24,6 +24,9 @@ pub struct MemoryDemand {
     /// The memory with which each running VM of this node that is not managed is counted.
     #[serde(skip)]
     pub sizes: BTreeMap<VmId, Mib>,
+    /// Whether one of these VMs has a balloon that can return memory to the node.
+    #[serde(skip)]
+    pub has_balloons: bool,
     /// The largest `memory` of a running container that is not managed.
     #[serde(skip)]
     pub largest_container: Mib,

@@ -217,6 +217,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     if !arrives {
         let size = config.memory_given();
         demand.sizes.insert(vm_id(vm.guest.id), size);
+        demand.has_balloons |= config.has_balloon() && !config.is_pinned();
     }
     if arrives || phase(vm, qemu, now) == RunPhase::Starting {
         demand.starting = demand.starting + untouched;
