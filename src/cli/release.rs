@@ -397,7 +397,7 @@ fn release(
             layout,
             Method::POST,
             &path(kind, vm),
-            json!(order::Release { force, undo_prepare: false }),
+            json!(order::Release { force, ..Default::default() }),
         ),
     };
     let mut reply = match reply {

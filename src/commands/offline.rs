@@ -123,7 +123,8 @@ pub(crate) async fn release(
         Ok(Reply::Waiting(waiting)) => Ok(CommandResult::Waiting(waiting.clone())),
         Err(problem) => Err(problem.clone()),
     };
-    let order = Command::Release { vmid: vm, order: order::Release { force, undo_prepare: false } };
+    let order =
+        Command::Release { vmid: vm, order: order::Release { force, ..Default::default() } };
     record(layout, &context.node, Some(about), order, &answer);
     let mut released = released.map_err(|problem| OfflineError::Failed(problem.message))?;
     if let Reply::Done(released) = &mut released {

@@ -6,6 +6,7 @@
 pub(super) mod attempt;
 mod machine;
 pub(crate) mod many;
+mod preview;
 pub(super) mod requests;
 
 use tokio::time::Instant;
@@ -49,6 +50,16 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
 fn accept(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
     if daemon.queue().is_closed {
         return queue::finish(daemon, request, Err(queue::not_started()));
+    }
+    if let Command::Release { order, .. } = request.command
+        && order.dry_run
+    {
+        let context = daemon.context();
+        let by = request.by.clone();
+        let work = async move { preview::preview(&context, vm, by, order).await };
+        return queue::spawn(daemon, work, |daemon, result| {
+            queue::finish(daemon, request, result.map(CommandResult::Released));
+        });
     }
     let sender = Sender { id: request.id, by: request.by, caller: Some(request.reply) };
     match request.command {

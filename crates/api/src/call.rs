@@ -101,7 +101,8 @@ impl Call {
         let key = if matches!(command, Command::Hint { .. }) { key } else { None };
         let key = key.map(|key| request_key(&actor, key.as_bytes(), &self.body));
         let rights = caller.rights_for(&shared.sources.access, route.spec.daemon_checks).await?;
-        if matches!(command, Command::Release { order, .. } if order.undo_prepare) {
+        if matches!(command, Command::Release { order, .. } if order.undo_prepare && !order.dry_run)
+        {
             return self.release_and_undo(command, actor, rights).await;
         }
         match shared.submit_command(command, actor, rights, key).await {

@@ -28,7 +28,11 @@ impl Printout {
             CommandResult::Prepared(prepared) => Self::of_preparation(prepared),
             CommandResult::Managed(managed) => Self::of_opt_in(managed, is_dry_run),
             CommandResult::Released(released) => Self {
-                text: released::text(released, true),
+                text: if is_dry_run {
+                    released::remarks(released)
+                } else {
+                    released::text(released, true)
+                },
                 has_warning: !released.attention.is_empty(),
                 has_changes: true,
             },

@@ -40,6 +40,8 @@ pub struct Release {
     pub has_lacked_memory: bool,
     /// Whether the agent, and not an admin, has chosen the time of this attempt. It can fall into another VM's power cycle.
     pub is_retry: bool,
+    /// Whether the plans have no steps, so that the answer has only the warnings that are known beforehand.
+    pub is_preview: bool,
     /// See [`has_lower_target`].
     has_lower_target: bool,
     phase: Phase,
@@ -63,7 +65,11 @@ impl GuestCommand for Release {
         };
         self.phase = next;
         self.released.kind = kind;
-        Ok(plan)
+        Ok(if self.is_preview { Plan { is_last: plan.is_last, ..Plan::default() } } else { plan })
+    }
+
+    fn commits_memory(&self) -> bool {
+        !self.is_preview
     }
 
     fn note(&mut self, result: StepResult) {
@@ -80,6 +86,7 @@ impl Release {
             force,
             has_lacked_memory: false,
             is_retry: false,
+            is_preview: false,
             has_lower_target: false,
             phase: Phase::Check,
             released: Released::unchanged(vm, GuestKind::default()),
@@ -235,9 +242,14 @@ impl Release {
             plan.steps.extend((passes || has <= size).then_some(Step::RaiseBalloon(size)));
         }
         if guest.baseline.is_some() {
+            if self.is_preview {
+                let pending = options.iter().filter(|option| is_admins(&option.as_str()));
+                self.released.warn(pending.map(|it| ReleaseWarning::Pending(vm, it.clone())));
+                self.released.warn(lost_dimms(config, readings));
+            }
             plan.steps.push(Step::CheckPending(options));
             if readings.runs() {
-                self.released.warn(kept_dimms(guest));
+                self.released.warn(kept_dimms(guest, readings));
                 self.released.warn(auto_ballooning(guest));
                 plan.steps.push(Step::CheckDimms);
             }
@@ -281,7 +293,7 @@ impl Release {
     fn opt_out(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
         let config = &inputs.guest.config;
-        if !self.force && config.virtio_mem.is_some() {
+        if !self.force && !self.is_preview && config.virtio_mem.is_some() {
             let plugged = inputs.vm()?.plugged_growth();
             if plugged > StateVolume::HOLDS_GROWTH {
                 return Err(Refusal::Waits(MemoryWait::Grown(plugged)));
@@ -432,10 +444,17 @@ pub fn dimms_missing(
 }
 
 /// The warning about a running VM that has more than its configured memory.
-fn kept_dimms(guest: &OwnedConfig) -> Option<ReleaseWarning> {
+fn kept_dimms(guest: &OwnedConfig, readings: &VmReadings) -> Option<ReleaseWarning> {
     let has = guest.config.memory;
     let configured = guest.configured.memory;
-    (configured < has).then_some(ReleaseWarning::DimmsKept { has, configured })
+    let needs = readings.need(&guest.config).ok().filter(|need| *need > configured);
+    (configured < has).then_some(ReleaseWarning::DimmsKept { has, configured, needs })
+}
+
+/// The warning that [`Step::CheckDimms`] would give.
+fn lost_dimms(config: &VmConfig, readings: &VmReadings) -> Option<ReleaseWarning> {
+    let has = readings.answered()?.memory.as_ref().ok()?.total();
+    (has < config.memory).then_some(ReleaseWarning::DimmsLost { has, configured: config.memory })
 }
 
 /// The warning about a running VM that had no auto-ballooning, and gets it because it keeps more memory.

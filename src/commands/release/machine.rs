@@ -551,7 +551,7 @@ impl<C> Transition<'_, C> {
         let force = self.is_forced;
         self.answer(
             sender,
-            Command::Release { vmid, order: order::Release { force, undo_prepare: false } },
+            Command::Release { vmid, order: order::Release { force, ..Default::default() } },
             result,
         );
     }

@@ -1,6 +1,6 @@
 //! The text of `release`.
 
-use vm_autoscale_model::{Prepared, Released, Remedy};
+use vm_autoscale_model::{Prepared, ReleaseWarning, Released, Remedy};
 
 /// Adds the result of the undo of `prepare` that has followed the release.
 pub fn add_undo(released: &mut Released, undo: Result<Prepared, String>) {
@@ -18,7 +18,7 @@ pub fn add_undo(released: &mut Released, undo: Result<Prepared, String>) {
             released.attention.extend(prepared.warnings);
             released.undone = prepared.undone;
         }
-        Err(why) => released.attention.push(format!("the preparation is not undone: {why}")),
+        Err(why) => released.warn([ReleaseWarning::NotUndone(why)]),
     }
 }
 
@@ -53,6 +53,12 @@ pub fn text(released: &Released, is_alone: bool) -> String {
             }
         }
     }
+    text + &remarks(released)
+}
+
+/// The notes and warnings, which are all that a preview has.
+pub(super) fn remarks(released: &Released) -> String {
+    let mut text = String::new();
     for note in &released.notes {
         text += &format!("  note {note}\n");
     }

@@ -212,6 +212,7 @@ impl Command {
         match self {
             Self::Manage { order, .. } => order.dry_run,
             Self::Prepare { order, .. } => order.dry_run,
+            Self::Release { order, .. } => order.dry_run,
             Self::Rightsize { order, .. } => order.dry_run,
             Self::UndoRightsize { order, .. } => order.dry_run,
             _ => false,

@@ -76,6 +76,9 @@ pub struct Release {
     /// Also revert the options that `prepare` has set, as `release --undo-prepare` does. Needs the privileges of `prepare`.
     #[serde(default, skip_serializing)]
     pub undo_prepare: bool,
+    /// Only show the warnings.
+    #[serde(default, skip_serializing)]
+    pub dry_run: bool,
 }
 
 /// Asks the agent of a guest's node to release it. The request waits for an agent that does not run.

@@ -104,6 +104,8 @@ pub enum ReleaseWarning {
         has: Mib,
         /// The configured memory.
         configured: Mib,
+        /// The present need, if it is above the configured memory.
+        needs: Option<Mib>,
     },
     /// The configured `balloon` was all memory. With the DIMMs that the VM keeps, that size switches auto-ballooning on.
     AutoBallooning(VmId, Mib),
@@ -132,6 +134,10 @@ pub enum ReleaseWarning {
     },
     /// This option of this VM waits for a power cycle.
     Pending(VmId, String),
+    /// The release would wait, for this reason.
+    Waits(String),
+    /// The preparation stays, for this reason.
+    NotUndone(String),
     /// The notes of the guest record larger configured sizes, which this command restores.
     LargerInNotes(String),
     /// The notes of the guest have a line of a later version, with the error of its reader.

@@ -24,23 +24,6 @@ const presentSize = (/** @type {Guest} */ {cpu, memory}) => `Has ${amount('cores
 /** Whether a container has kept memory at a forced release, which another release takes back. @param {Guest} guest */
 const hasKeptMemory = (guest) => guest.kind === 'lxc' && (guest.memory.has ?? 0) > (configuredSize(guest, 'memory') ?? Infinity);
 
-/** The free memory above which no release waits, in MiB, for a need up to 32 GiB. The agent has the exact margin. */
-const RELEASE_MARGIN = 512;
-
-/** What a release does about memory that the agent has added. The agent has no preview of a release. @param {Guest} guest */
-function growthWarning(guest) {
-  const {state, memory} = guest;
-  const full = state?.configured_memory ?? memory.configured;
-  if (guest.verdict === 'stopped' || full == null || (memory.has ?? 0) <= full) return undefined;
-  const need = state?.memory.need ?? memory.now ?? 0;
-  const configured = `its configured ${amount('MiB', configuredSize(guest, 'memory'))}`;
-  const isTooHigh = need + Math.max(RELEASE_MARGIN, need / 64) > full;
-  const needs = `The guest needs ${amount('MiB', need)}, which is ${need > full ? 'more than' : 'close to'} ${configured}.`;
-  if (state?.memory.method === 'dimm') return `${isTooHigh ? needs : ''} The VM keeps its DIMMs until the next power cycle, and then starts with ${configured}.`.trim();
-  if (!isTooHigh) return undefined;
-  return `${needs} The release ${need > full ? 'waits' : 'can wait'} until the guest needs less; the agent keeps scaling it, and then finishes the release.`;
-}
-
 /** @type {Record<string, Action>} */
 const ACTIONS = {
   rightsize: SET_SIZE,
@@ -84,11 +67,11 @@ const ACTIONS = {
       <input type="checkbox" checked=${Boolean(input.unprepare)} onChange=${(/** @type {FieldEvent} */ e) => set({unprepare: e.currentTarget.checked ? 'yes' : ''})} />
       Also undo the settings of "Let it grow" and "Prepare"
     </label>`,
-    preview(guest, input) {
-      const run = () => release(guest, Boolean(input.unprepare) && ACTIONS.prepare.suits(guest));
-      const warning = growthWarning(guest);
+    async preview(guest, input) {
+      const undoes = Boolean(input.unprepare) && ACTIONS.prepare.suits(guest);
+      const step = stepOf(await send(guest, 'release', {undo_prepare: undoes, dry_run: true}), 'info');
       const note = guest.prepared && !input.unprepare ? 'The VM stays prepared.' : undefined;
-      return {kind: warning ? 'warn' : 'info', text: `${presentSize(guest)}\n${warning ?? ''}`, note, run};
+      return {...step, text: `${presentSize(guest)}\n${step.text}`, note, run: () => release(guest, undoes)};
     },
   },
 };

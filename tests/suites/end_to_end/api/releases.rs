@@ -27,6 +27,44 @@ fn lock(node: &Node, locked: bool) {
     node.set_conf(101, "lock", locked.then_some("backup"));
 }
 
+/// The warnings in the answer to a release of VM 101 with this `body`.
+fn warnings(node: &Node, body: &str) -> String {
+    let answer = ask(node, "POST", "guests/qemu/101/release", body);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    answer.body["data"]["attention"].to_string()
+}
+
+const PREVIEW: &str = r#"{"dry_run": true}"#;
+
+#[test]
+fn the_preview_of_a_release_names_what_it_waits_for_and_changes_nothing() {
+    let (node, daemon) = grown();
+    assert_eq!(warnings(&node, PREVIEW), "[]");
+    lock(&node, true);
+    let waits = warnings(&node, PREVIEW);
+    assert!(waits.contains("the release waits: the guest's configuration is locked"), "{waits}");
+    lock(&node, false);
+    daemon.await_decisions(2);
+    assert!(node.conf(101).contains("autoscale") && node.vm(101).vcpus >= 4);
+    assert!(!daemon.log().contains("release by"), "{}", daemon.log());
+}
+
+#[test]
+fn the_preview_of_a_release_has_the_warnings_of_its_result() {
+    let vm = Vm::new(101).cores(8).vcpus(1).cpu(2.5).without("balloon").uses_memory(3900.0);
+    let node = Node::with([vm]);
+    node.write_config(&format!("{QUICK}vms: {{101: {{memory: {{method: dimm, max: 200%}}}}}}\n"));
+    let daemon = node.daemon();
+    crate::hand::applied(&daemon, 101, "memory");
+    crate::hand::applied(&daemon, 101, "cpu");
+    node.agent(["pause"]).succeeded();
+    node.set_load(101, |load| load.memory_mib = 4200.0.into());
+    eventually("the preview has the need", || warnings(&node, PREVIEW).contains("the guest needs"));
+    let preview = warnings(&node, PREVIEW);
+    assert!(preview.contains("has only 4 GiB after its next power cycle"), "{preview}");
+    assert_eq!(warnings(&node, "{}"), preview);
+}
+
 #[test]
 fn a_locked_vm_waits_visibly_and_is_released_when_the_lock_goes_also_after_a_restart() {
     let (node, daemon) = grown();

@@ -87,7 +87,7 @@ fn a_vm_is_prepared_grown_and_released_with_the_words_of_the_commands() {
 
     open_guest(&browser, 117, "managed");
     browser.click("Release…");
-    browser.says("more than its configured 4 GiB. The release waits");
+    browser.says("the release waits: the guest still uses its growth");
     browser.says("The VM stays prepared");
     browser.click("Release 1 guest");
     browser.says("Finished: 0 done, 1 waiting.");
@@ -169,6 +169,29 @@ fn the_preview_of_a_preparation_is_that_of_the_command() {
 
 #[test]
 #[ignore = "needs chromium-driver"]
+fn the_buttons_give_windows_a_cpu_limit_and_prepare_a_container() {
+    let (mut play, browser) = Play::open(&[]);
+    configure(
+        &mut play,
+        "{select: {vms: [107, 204]}, vms: {107: {cpu: {max: 6}}, 204: {cpu: {max: 4}}}}",
+    );
+    for (vmid, button, shows_it) in [
+        (107, "Use a CPU limit…", "qm pending 107 | grep -q 'new cpulimit: 4'"),
+        (204, "Prepare…", "pct config 204 | grep -qx 'cores: 4'"),
+    ] {
+        open_guest(&browser, vmid, "managed");
+        browser.says(button);
+        browser.click(button);
+        browser.says("Nothing has changed yet");
+        confirm(&browser, "Let 1 guest grow", 1);
+        browser.click("Close");
+        until(&mut play, shows_it);
+    }
+    play.end();
+}
+
+#[test]
+#[ignore = "needs chromium-driver"]
 fn the_release_of_a_container_waits_until_it_no_longer_uses_its_growth() {
     let (mut play, browser) = Play::open(&[]);
     let size = "pct config 204 | grep ^memory";
@@ -183,7 +206,7 @@ fn the_release_of_a_container_waits_until_it_no_longer_uses_its_growth() {
     });
     browser.says("instead of the configured");
     browser.click("Release…");
-    browser.says("more than its configured 2 GiB. The release waits");
+    browser.says("the release waits: the guest still uses its growth");
     browser.click("Release 1 guest");
     browser.says("Finished: 0 done, 1 waiting.");
     browser.says("the guest still uses its growth");
