@@ -11,6 +11,7 @@ use crate::diagnose::inactivity_reason;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{ChangeResult, Outcome, VmId};
+use vm_autoscale_present::change;
 use vm_autoscale_present::sufficient_sizes;
 use vm_autoscale_record::{Recommendation, VmState};
 
@@ -32,7 +33,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let fields = json!({ "resource": args.only });
     let changes: Vec<ChangeResult> = agent::send_command(layout, Method::POST, &path, fields)?;
     let line = |done: &ChangeResult| {
-        format!("{} {}: {done}\n", done.change.method.guest(), done.change.vm)
+        format!("{} {}: {}\n", done.change.method.guest(), done.change.vm, change::result(done))
     };
     let shown = show(format, &changes, || changes.iter().map(line).collect());
     if changes.iter().all(|done| done.outcome == Outcome::Applied) {
@@ -62,7 +63,7 @@ fn recommendations(layout: &Layout, format: OutputFormat) -> CommandResult {
 
 fn line(one: &Recommendation) -> String {
     let change = &one.change;
-    let why = one.change.why();
+    let why = change::why(&one.change);
     let vm = change.vm;
     let name = &change.name;
     let kind = change.method.guest();

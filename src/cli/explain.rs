@@ -18,6 +18,7 @@ use vm_autoscale_model::{
     sanitize, span,
 };
 use vm_autoscale_plans::AUTO_BALLOONING;
+use vm_autoscale_present::event;
 use vm_autoscale_present::{
     adaptive_rule, cache_rule, quorum_problem, resting_rule, sufficient_sizes,
 };
@@ -203,7 +204,7 @@ fn text_with(
     }
     let first_change = lines.len();
     let recorded = changes.iter().map(|event| {
-        let sentence = event.kind.sentence(vm.kind).to_string();
+        let sentence = event::sentence(&event.kind, vm.kind);
         (event.at, &event.node, sentence)
     });
     let shared = shared.iter().map(|it| {

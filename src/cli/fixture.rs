@@ -6,6 +6,7 @@ use vm_autoscale_model::{
     Allow, Capabilities, Change, ChangeResult, Cores, Figures, GuestKind, Method, Mib, Missing,
     Mode, Moment, Outcome, Reading, Reason, Resource, Source, UserLimits, VmId, VmName,
 };
+use vm_autoscale_present::reason;
 use vm_autoscale_record::{AgentState, HostState, ResourceState, STATE_VERSION, State, VmState};
 
 /// The time of the tests: 2026-11-24, 12:00 UTC.
@@ -129,8 +130,8 @@ pub(super) fn state() -> State {
     silent.memory.reason = Reason::Unmeasured { why: Missing::Text(why.to_owned()) };
     let mut vms = vec![calm, grows, full, waits, refused, silent];
     for vm in &mut vms {
-        vm.cpu.why = vm.cpu.reason.to_string();
-        vm.memory.why = vm.memory.reason.to_string();
+        vm.cpu.why = reason::sentence(&vm.cpu.reason, vm.kind, None);
+        vm.memory.why = reason::sentence(&vm.memory.reason, vm.kind, None);
     }
     State {
         version: STATE_VERSION,

@@ -15,6 +15,7 @@ use vm_autoscale_cluster::report_path;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Event, NodeName, VmId, Zone, counted};
+use vm_autoscale_present::event;
 use vm_autoscale_pve::ssh;
 use vm_autoscale_record::events;
 
@@ -210,7 +211,7 @@ fn text(events: &[Event], with_nodes: bool) -> String {
     let line = |event: &Event| {
         let node =
             if with_nodes { format!("{:<width$}  ", event.node.as_str()) } else { String::new() };
-        format!("{}  {node}{:<7}  {event}\n", event.at, event.severity())
+        format!("{}  {node}{:<7}  {}\n", event.at, event.severity(), event::line(event))
     };
     events.iter().map(line).collect()
 }

@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 pub(super) use vm_autoscale_present::ranges;
 
-pub(super) use vm_autoscale_model::Tone;
 use vm_autoscale_model::{Amount, GuestKind, Moment, NextShrink, Reading, Reason, span};
+use vm_autoscale_present::reason;
+pub(super) use vm_autoscale_present::reason::Tone;
 use vm_autoscale_present::{CHANGE_IN_PROGRESS, outlook};
 use vm_autoscale_record::{ResourceState, VmState};
 
@@ -66,7 +67,7 @@ pub(super) fn next(state: &ResourceState, now: Moment) -> (Tone, String) {
         (None, None) if state.reason.lacks_only_margin(state.need.get()) => {
             (Tone::Calm, "nearly full".to_owned())
         }
-        (None, None) => reason(state, now).short(now),
+        (None, None) => reason::short(&reason(state, now), now),
     }
 }
 
@@ -83,7 +84,7 @@ pub(super) fn reason(state: &ResourceState, now: Moment) -> Cow<'_, Reason> {
 
 /// The reason of the last decision, with times counted from `now`.
 pub(super) fn reason_text(kind: GuestKind, state: &ResourceState, now: Moment) -> String {
-    reason(state, now).sentence(kind, Some(now))
+    reason::sentence(&reason(state, now), kind, Some(now))
 }
 
 /// The next step with its reason, or the reason for no step.

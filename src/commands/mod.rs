@@ -34,8 +34,8 @@ use vm_autoscale_api::Request;
 use vm_autoscale_cluster::Mounted;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, Command, EventKind, GuestKind, MemoryAccount, NodeName, Pause, Problem, Reading,
-    Reason, Settings, VmId,
+    Change, Command, EventKind, GuestKind, MemoryAccount, NodeName, OutcomeCause, Pause, Problem,
+    Reading, Settings, VmId,
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
@@ -148,7 +148,7 @@ pub(crate) trait Daemon: 'static {
     fn not_quorate(&self) -> Option<String> {
         match &self.state()?.quorate {
             Reading::Known { value: true, .. } => None,
-            Reading::Known { value: false, .. } => Some(Reason::NoQuorum.to_string()),
+            Reading::Known { value: false, .. } => Some(OutcomeCause::NoQuorum.to_string()),
             Reading::Unknown(why) => Some(format!("/etc/pve: {why}")),
         }
     }

@@ -33,6 +33,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_options::virtio_mem::USUAL_ADDRESS_BITS;
+use vm_autoscale_present::change;
 use vm_autoscale_pve::{CommandLimits, Qm, hardware};
 use vm_autoscale_record::State;
 
@@ -343,7 +344,7 @@ impl Agent {
                     change.method.guest(),
                     change.vm,
                     change.name,
-                    change.reason
+                    change::why(change)
                 );
             }
             return;

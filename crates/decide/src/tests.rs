@@ -347,3 +347,7 @@ fn without_hotplug_the_cpu_limit_moves_in_tenths() {
     settings.cpu.method = CpuMethod::Vcpus;
     assert!(matches!(harness.reason(101, Resource::Cpu), Reason::NoMethod { .. }));
 }
+
+fn sentence(reason: &Reason) -> String {
+    vm_autoscale_present::reason::sentence(reason, Default::default(), None)
+}

@@ -144,6 +144,10 @@ pub struct GrownGuest {
 }
 
 impl Week {
+    pub fn new_count(&self) -> usize {
+        self.newly_starved.len() + self.more_newly_starved.len()
+    }
+
     /// Joins `parts` into the week that ends at `now`. `known` are the guests that were starved at the last summary.
     /// Also returns the guests that are starved now.
     pub fn join(

@@ -21,6 +21,7 @@ use vm_autoscale_model::{
     Zone, counted,
 };
 use vm_autoscale_present::advice;
+use vm_autoscale_present::weekly::in_one_line;
 
 /// The number of events that a digest lists in its text. It counts the others.
 const LISTED: usize = 40;
@@ -194,7 +195,7 @@ impl Message {
 
     fn built_in_subject(&self) -> String {
         if let Some(week) = self.week() {
-            let subject = format!("[{}] Weekly summary: {week}", self.place(week));
+            let subject = format!("[{}] Weekly summary: {}", self.place(week), in_one_line(week));
             return line(&subject, SUBJECT);
         }
         let subject = match self.events.as_slice() {

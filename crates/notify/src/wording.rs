@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::topic::is_weekly;
 use vm_autoscale_model::{Event, Moment, sanitize};
+use vm_autoscale_present::event;
 
 /// The maximum length of a text from outside, in characters. An error of `qm` has one or two lines.
 const TEXT: usize = 600;
@@ -17,12 +18,12 @@ const LIST: usize = 64;
 
 /// The sentence of an event, with its figures.
 pub(super) fn sentence(event: &Event) -> String {
-    line(&event.to_string(), TEXT)
+    line(&event::line(event), TEXT)
 }
 
 /// The sentence, cut to [`HEADLINE`] characters.
 pub(super) fn headline(event: &Event) -> String {
-    line(&event.to_string(), HEADLINE)
+    line(&event::line(event), HEADLINE)
 }
 
 /// The heading of a message about one event: its sentence, or a few other words if the sentence is too long for that.
@@ -32,7 +33,7 @@ pub(super) fn title(event: &Event) -> String {
         return sentence;
     }
     let guest = event.vm.as_ref().map(|vm| format!("{vm}: "));
-    line(&(guest.unwrap_or_default() + &event.kind.title()), HEADLINE)
+    line(&(guest.unwrap_or_default() + &event::title(&event.kind)), HEADLINE)
 }
 
 /// `text` as one line of at most `max` characters, without control characters: it cannot add a header or a line.

@@ -1,11 +1,14 @@
 //! The messages of the journal, the commands and the weekly mail. They quote the errors of other crates.
 
 mod advice;
+pub mod change;
 pub mod detail;
+pub mod event;
 mod growth;
 mod guests;
 mod next_change;
 mod problem;
+pub mod reason;
 mod rule;
 mod selection;
 mod shortage;

@@ -1,8 +1,9 @@
 //! The condition for the next change of a resource, as the end of the sentence "Acts when …".
 
+use crate::reason::just_changed;
 use vm_autoscale_model::{
     Amount, FixedBy, GuestKind, MemoryLimit, Moment, NextShrink, Outlook, Reason, Resource,
-    Verdict, VmId, just_changed, remaining,
+    Verdict, VmId, remaining,
 };
 
 /// The end of the sentence "Acts when …" during a change.

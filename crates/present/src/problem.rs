@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 
+use crate::reason::committed_suffix;
+use crate::reason::sentence;
 use crate::way_to_grow;
 use vm_autoscale_model::report::GuestNeed;
 use vm_autoscale_model::{
     Argv, CONFIG_FILE, GuestKind, HostLimits, MethodObstacle, Moment, NodeName, Reading, Reason,
-    Remedy, Resource, Verdict, VmId, VmName, command_line, committed_suffix,
+    Remedy, Resource, Verdict, VmId, VmName, command_line,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -192,7 +194,7 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
         "may need"
     };
     let guest = kind.noun();
-    let reason = reason.sentence(kind, None);
+    let reason = sentence(reason, kind, None);
     Some(format!(
         "the agent set the {guest}'s {resource} below its configured size; the {guest} {need} more than {has}, but does not grow ({reason}); {remedy}"
     ))
@@ -201,7 +203,8 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
 /// The problem of a guest that is starved of a resource below its maximum. `assessed` is the guest in the report.
 pub fn starved_below_maximum(verdict: &Verdict, assessed: Option<&GuestNeed>) -> String {
     let resource = verdict.resource;
-    let reason = &verdict.reason;
+    let kind = assessed.map(|guest| guest.kind).unwrap_or_default();
+    let reason = sentence(&verdict.reason, kind, None);
     let way = way_to_grow(verdict, assessed);
     format!("is starved: it uses all of its {resource}, but {reason}; {way}")
 }

@@ -7,7 +7,7 @@ use vm_autoscale_model::report::PressureKind;
 use vm_autoscale_model::weekly::{
     GrownGuest, MissingNode, OversizedGuest, StarvedGuest, Week, WeekGuest,
 };
-use vm_autoscale_model::{Mib, VmId, Zone, counted, rounded_memory};
+use vm_autoscale_model::{Mib, VmId, Zone, counted};
 
 /// The most VMIDs in a sentence.
 const MOST_NUMBERS: usize = 20;
@@ -320,6 +320,38 @@ fn numbers(guests: &[VmId]) -> String {
     match guests.len() - named.len() {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+/// `2 newly starved, 28 GiB to free, 14 scale-ups, failover: yes`
+pub fn in_one_line(week: &Week) -> String {
+    let mut parts = Vec::new();
+    match (week.new_count(), week.still_starved.len()) {
+        _ if week.nodes.is_empty() => {}
+        (0, 0) => parts.push("no starved guest".to_owned()),
+        (0, still) => parts.push(format!("{still} still starved")),
+        (new, _) => parts.push(format!("{new} newly starved")),
+    }
+    if week.memory.freed_mib > Mib::ZERO {
+        parts.push(format!("{} to free", rounded_memory(week.memory.freed_mib)));
+    }
+    if week.scale_ups.count > 0 {
+        parts.push(counted(week.scale_ups.count, "scale-up"));
+    }
+    if let Some((_, worst)) = week.failover.as_ref().and_then(Failover::worst) {
+        parts.push(format!("failover: {}", worst.words()));
+    }
+    if !week.missing.is_empty() {
+        parts.push(format!("{} missing", counted(week.missing.len(), "node")));
+    }
+    parts.join(", ")
+}
+
+/// A sum in the precision of the report: `28.3 GiB`, `768 MiB`.
+pub fn rounded_memory(sum: Mib) -> String {
+    match sum {
+        Mib(..1024) => sum.to_string(),
+        _ => format!("{} GiB", (sum.as_f64() / 102.4).round() / 10.0),
     }
 }
 

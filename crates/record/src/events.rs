@@ -24,6 +24,7 @@ use vm_autoscale_host::file::read_lines;
 use vm_autoscale_model::{
     ChangeResult, DecodeError, Event, EventKind, Resource, Stored, VmId, counted,
 };
+use vm_autoscale_present::event;
 
 /// The size limit of one file: about 20,000 events. Both files together contain up to twice as many.
 const FULL: u64 = 8 << 20;
@@ -159,7 +160,7 @@ pub struct EventWithText<'a> {
 
 /// Adds the sentence to each of `events`.
 pub fn with_texts(events: &[Event]) -> Vec<EventWithText<'_>> {
-    let with_text = |event| EventWithText { event, text: Event::to_string(event) };
+    let with_text = |event| EventWithText { event, text: event::line(event) };
     events.iter().map(with_text).collect()
 }
 

@@ -1,6 +1,8 @@
 //! Writes events to the journal: the sentence for people, and the fields for searches such as `journalctl VMID=101`.
 
 use vm_autoscale_model::{Amount, Event, EventKind, Severity};
+use vm_autoscale_present::change;
+use vm_autoscale_present::event;
 
 /// Writes one event to the log of the process: the journal under systemd, else stderr.
 pub fn write(event: &Event) {
@@ -19,7 +21,8 @@ pub fn write(event: &Event) {
                 REASON = fields.reason,
                 OUTCOME = fields.outcome,
                 ACTOR = fields.actor,
-                "{event}"
+                "{}",
+                event::line(event)
             )
         };
     }
@@ -64,7 +67,7 @@ impl Fields {
                 fields.action = if done.change.grows() { "grow" } else { "shrink" };
                 fields.from = Some(number_text(done.change.from));
                 fields.to = Some(number_text(done.change.to));
-                fields.reason = Some(done.change.why());
+                fields.reason = Some(change::why(&done.change));
                 fields.outcome = Some(done.outcome.word());
             }
             EventKind::WantsMore { resource, wants, limit, why } => {

@@ -23,6 +23,7 @@ use vm_autoscale_model::{
     SmallCache, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 use vm_autoscale_present::next_change_of;
+use vm_autoscale_present::reason;
 
 pub use recommendation::Recommendation;
 
@@ -476,7 +477,7 @@ impl ResourceState {
             bounds: verdict.bounds.clone(),
             target: verdict.target,
             recommended: verdict.recommended,
-            why: verdict.reason.sentence(kind, None),
+            why: reason::sentence(&verdict.reason, kind, None),
             reason: verdict.reason.clone(),
             acts_when: next_change_of(verdict, kind, at),
             outlook: verdict.outlook.clone(),

@@ -18,6 +18,7 @@ use vm_autoscale_model::{
     Selection, Settings, Snapshot, Verdict, VmId, VmRef, VmView,
 };
 use vm_autoscale_present as present;
+use vm_autoscale_present::event;
 use vm_autoscale_present::{rightsize_problem, way_to_grow};
 
 use super::state::LastingProblem;
@@ -65,7 +66,7 @@ struct Ongoing {
 impl Ongoing {
     fn sentence(&self) -> String {
         let guest = self.vm.as_ref().map(|vm| vm.kind).unwrap_or_default();
-        self.kind.sentence(guest).to_string()
+        event::sentence(&self.kind, guest)
     }
 }
 
@@ -205,7 +206,7 @@ impl ProblemTracker {
                 && !self.problems.contains_key(&what)
                 && self.logged.is_new(&what.to_string())
             {
-                tracing::info!(VMID = id.get(), "{guest}: {}", kind.sentence(guest.kind));
+                tracing::info!(VMID = id.get(), "{guest}: {}", event::sentence(&kind, guest.kind));
             }
             let returned = self.ended.contains_key(&what);
             let problem = self.problems.entry(what.clone()).or_insert_with(|| Ongoing {

@@ -306,7 +306,7 @@ fn judge(record: &Record, seed: u64) {
         let truths = truths.filter_map(|one| one.vms.get(&vm)).chain([after]);
         assert!(
             truths.into_iter().any(|now| agrees(&done.change, before, now)),
-            "seed {seed}: VM {vm}: {done}, but\nbefore: {before:?}\nafter: {after:?}"
+            "seed {seed}: VM {vm}: {done:?}, but\nbefore: {before:?}\nafter: {after:?}"
         );
     }
     eprintln!("{} outcomes, {moved} moved something: {words:?}", record.done.len());

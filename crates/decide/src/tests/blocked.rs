@@ -179,7 +179,7 @@ fn a_mode_other_than_auto_shows_the_recommendation_and_changes_nothing() {
     let plan = harness.tick();
     assert!(plan.changes.is_empty());
     assert_eq!(
-        plan.verdicts[0].reason.to_string(),
+        sentence(&plan.verdicts[0].reason),
         "uses its whole allocation (2 cores), so the agent recommends 4 cores (mode: recommend)"
     );
     assert_eq!(plan.verdicts[0].recommended, Some(Amount::Cpu(Cores::whole(4))));
@@ -248,7 +248,7 @@ fn a_shrink_leaves_the_last_change_to_a_scale_up_and_shortage_waits_for_no_cap()
     let reason = harness.reason(101, Resource::Cpu);
     assert!(matches!(reason, Reason::ChangeCapReached { most: 2, .. }), "{reason:?}");
     assert!(
-        reason.to_string().starts_with("the limit of 2 changes per hour delays this change until")
+        sentence(&reason).starts_with("the limit of 2 changes per hour delays this change until")
     );
     harness.vm(101).cpu.usage = cpu_usage(4.0);
     harness.snapshot = later(harness.snapshot.clone(), TICK);
@@ -279,7 +279,7 @@ fn the_last_allowed_scale_up_restores_the_configured_memory_and_names_the_cap() 
     let last = harness.step().changes.remove(0);
     assert_eq!(last.to, configured_size, "{last}");
     assert!(
-        last.reason.to_string().ends_with("because changes.per_day allows no further scale-up"),
+        sentence(&last.reason).ends_with("because changes.per_day allows no further scale-up"),
         "{last}"
     );
 }

@@ -32,7 +32,7 @@ fn a_vm_whose_budget_is_used_up_does_not_grow_before_the_next_day() {
     for resource in Resource::ALL {
         let reason = harness.reason(101, resource);
         let is_budget = matches!(&reason, Reason::BudgetUsedUp { budget: 2, per: Per::Day, .. });
-        assert!(is_budget, "{resource}: {reason}");
+        assert!(is_budget, "{resource}: {reason:?}");
     }
     harness.snapshot = later(harness.snapshot.clone(), HOUR);
     assert_eq!(harness.step().changes.len(), 2, "the next day");
@@ -75,7 +75,7 @@ fn a_vm_below_its_minimum_grows_only_to_the_minimum_if_its_budget_is_used_up() {
     let (vcpus, next_reason) = size(per_day(1));
     assert_eq!(vcpus, [Amount::vcpus(3)]);
     let is_budget = matches!(next_reason, Reason::BudgetUsedUp { .. });
-    assert!(is_budget, "{next_reason}");
+    assert!(is_budget, "{next_reason:?}");
 }
 
 #[test]

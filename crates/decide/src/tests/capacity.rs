@@ -130,7 +130,7 @@ fn granted(harness: &mut Harness) -> Vec<u32> {
 fn a_vm_that_was_refused_grows_only_when_there_is_clearly_capacity() {
     let mut harness = nearly_full([holding(101, Mib::gib(4), 3700)], Mib::ZERO);
     assert!(granted(&mut harness).is_empty());
-    let reason = |harness: &mut Harness| harness.reason(101, Resource::Memory).to_string();
+    let reason = |harness: &mut Harness| sentence(&harness.reason(101, Resource::Memory));
     assert_eq!(reason(&mut harness), "the node has too little free memory (0 MiB free)");
     // A gibibyte must be free beyond the step of 64 MiB.
     leave(&mut harness, 1080);
@@ -212,7 +212,7 @@ fn a_vm_that_is_bound_to_memory_nodes_grows_only_by_their_free_memory() {
     let mut harness = nearly_full([holding(101, Mib::gib(4), 3700)], Mib::gib(8));
     let free = |mib| Some(Reading::known(Mib(mib), NOW, Source::Proc));
     harness.vm(101).memory.bound_free = free(10);
-    let reason = harness.reason(101, Resource::Memory).to_string();
+    let reason = sentence(&harness.reason(101, Resource::Memory));
     assert_eq!(
         reason,
         "the NUMA nodes to which the VM is bound have too little memory (10 MiB free)"
@@ -324,6 +324,6 @@ fn a_vm_that_waits_behind_a_higher_priority_names_the_capacity_that_the_other_vm
     last.priority = 1;
     harness.settings.profiles.insert("last".into(), last);
     harness.vm(102).tags = vec!["autoscale-last".into()];
-    let reason = harness.reason(102, Resource::Memory).to_string();
+    let reason = sentence(&harness.reason(102, Resource::Memory));
     assert!(reason.contains("until 1.5 GiB are free (now 1.25 GiB"), "{reason}");
 }

@@ -140,7 +140,7 @@ fn a_vm_that_is_starved_at_its_own_maximum_does_not_fit() {
     let mut harness = by_its_tag_alone(starved);
     live(&mut harness, 5);
     let verdict = &harness.tick().verdicts[0];
-    let text = verdict.reason.to_string();
+    let text = sentence(&verdict.reason);
     assert!(text.starts_with("at maximum, wants about 5 cores"), "{text}");
     assert!(verdict.wanted.unwrap().value() > 4.0, "{verdict:?}");
     harness.vm(101).cpu.usage = cpu_usage(3.0);
@@ -279,7 +279,7 @@ fn a_balloon_between_two_steps_is_not_outside_of_its_limits() {
     let own = harness.profile();
     own.memory.min = Some(Mib(3000));
     let reason = harness.reason(101, Resource::Memory);
-    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason}");
+    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason:?}");
 }
 
 /// The first change of a VM with `vcpus` that is throttled at a CPU limit of two cores, while no vCPU waits.
@@ -319,6 +319,6 @@ fn the_ceiling_of_the_balloon_is_named_only_if_no_dimms_follow() {
         harness.profile().memory.method = method;
         let change = harness.tick().changes.remove(0);
         assert_eq!((change.method, change.to), (Method::Balloon, Amount::Memory(Mib(4096))));
-        assert_eq!(change.reason.to_string().contains("ceiling"), is_named, "{change}");
+        assert_eq!(sentence(&change.reason).contains("ceiling"), is_named, "{change}");
     }
 }

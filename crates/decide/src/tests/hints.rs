@@ -26,7 +26,7 @@ fn a_hint_raises_the_size_of_a_vm_only_until_the_hint_expires() {
     let mut harness = hinted(6);
     while !harness.step().changes.is_empty() {}
     assert_eq!(harness.vm(101).cpu.vcpus.get(), Some(6));
-    let text = harness.reason(101, Resource::Cpu).to_string();
+    let text = sentence(&harness.reason(101, Resource::Cpu));
     assert!(
         text.starts_with("ci@pve!build asks for at least 6 cores (“nightly build”) until"),
         "{text}"
@@ -61,7 +61,7 @@ fn a_hint_lifts_no_limit_and_takes_nothing() {
     let mut harness = hinted(64);
     while !harness.step().changes.is_empty() {}
     assert_eq!(harness.vm(101).cpu.vcpus.get(), Some(8));
-    let text = harness.reason(101, Resource::Cpu).to_string();
+    let text = sentence(&harness.reason(101, Resource::Cpu));
     assert!(text.contains("maximum is 8 cores"), "{text}");
 
     let mut harness = hinted(1);

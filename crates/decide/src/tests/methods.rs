@@ -102,7 +102,7 @@ fn one_saturated_thread_is_distinguished_from_a_saturated_vm() {
     let mut harness = Harness::with_vms([vm]);
     let reason = harness.reason(101, Resource::Cpu);
     assert_eq!(reason, Reason::OneThread { busiest: Percent::whole(99) });
-    assert!(reason.to_string().contains("more vCPUs do not help"));
+    assert!(sentence(&reason).contains("more vCPUs do not help"));
 
     // The other vCPU is busy too.
     let cpu = &mut harness.vm(101).cpu;
@@ -161,7 +161,7 @@ fn where_only_vcpus_may_move_the_cpu_limit_that_holds_the_vm_is_named() {
     let mut harness = Harness::with_vms([vm]);
     let own = harness.profile();
     own.cpu.method = CpuMethod::Vcpus;
-    let reason = harness.reason(101, Resource::Cpu).to_string();
+    let reason = sentence(&harness.reason(101, Resource::Cpu));
     assert!(reason.contains("the guest's cpulimit allows no more than 2 cores"), "{reason}");
 }
 
@@ -270,7 +270,7 @@ fn after_a_dimm_that_stays_offline_no_more_is_plugged() {
     let why = |offline| {
         let mut vm = partly_offline(3700);
         vm.memory.offline = offline;
-        Harness::with_vms([vm]).reason(101, Resource::Memory).to_string()
+        sentence(&Harness::with_vms([vm]).reason(101, Resource::Memory))
     };
     let reported = why(Some(Mib(512)));
     assert!(reported.contains("not brought 512 MiB"), "{reported}");

@@ -162,7 +162,7 @@ fn a_scale_up_for_the_need_is_not_treated_as_a_scale_up_for_the_cache() {
     let mut harness = Harness::with_vms([reading(101, 4)]);
     harness.vm(101).memory.need = memory_need(3800);
     let reason = harness.reason(101, Resource::Memory);
-    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason}");
+    assert!(matches!(reason, Reason::NeedsMore { .. }), "{reason:?}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn vcpus_are_there_a_moment_before_nine_and_the_reason_says_why() {
     };
     assert!((9 * HOUR - 120..9 * HOUR - 60).contains(at), "{at}");
     assert_eq!(change.to, Amount::Cpu(Cores::whole(7)));
-    let why = change.reason.to_string();
+    let why = sentence(&change.reason);
     assert_eq!(why, "usually needs 5.2 cores from about 09:00");
     let peaks = &harness.tick().verdicts[0].peaks;
     let lines: Vec<String> = peaks.iter().map(ToString::to_string).collect();

@@ -42,7 +42,7 @@ fn a_higher_minimum_is_reached_as_soon_as_its_window_opens_and_the_reason_names_
     let plan = harness.step();
     let to: Vec<Amount> = plan.changes.iter().map(|change| change.to).collect();
     assert_eq!(to, [Amount::Memory(Mib::gib(8)), Amount::Cpu(Cores::whole(4))]);
-    let text = plan.changes[1].reason.to_string();
+    let text = sentence(&plan.changes[1].reason);
     assert_eq!(
         text,
         "the allocation is outside the limits 4 cores to 8 cores of the schedule's window office"

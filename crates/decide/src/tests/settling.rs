@@ -252,7 +252,7 @@ fn a_shortage_at_the_maximum_is_reported_before_and_after_a_program_answers() {
     harness.vm(101).cpu.usage = cpu_usage(2.0);
     for _ in 0..2 {
         let reason = harness.reason(101, Resource::Cpu);
-        assert!(matches!(reason, Reason::AtMax { .. }), "{reason}");
+        assert!(matches!(reason, Reason::AtMax { .. }), "{reason:?}");
         answer_questions(&mut harness, |has| has);
     }
 }
@@ -280,7 +280,7 @@ fn a_busy_vm_whose_scale_up_is_delayed_is_not_said_to_fit() {
         let mut harness = harness(PolicyKind::Threshold, delay);
         cpu_sizes(&mut harness, 7.0, 2);
         let reason = harness.reason(101, Resource::Cpu);
-        assert!(matches!(reason, Reason::GrowthDelayed { .. }), "{reason}");
+        assert!(matches!(reason, Reason::GrowthDelayed { .. }), "{reason:?}");
     }
 }
 

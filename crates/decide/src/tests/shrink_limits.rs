@@ -18,7 +18,7 @@ fn above_maximum(vm: VmView, method: MemoryMethod) -> (Option<Amount>, Reason) {
 fn a_guest_keeps_its_reserve() {
     for (need, expected) in [(3072, Some(memory(3584))), (3584, None)] {
         let (target, reason) = above_maximum(hungry(need), MemoryMethod::Balloon);
-        assert_eq!(target, expected, "{reason}");
+        assert_eq!(target, expected, "{reason:?}");
     }
 }
 
@@ -27,7 +27,7 @@ fn a_locked_vm_does_not_shrink() {
     let mut locked = hungry(500);
     locked.lock = Some("backup".into());
     let (_, reason) = above_maximum(locked, MemoryMethod::Balloon);
-    assert!(matches!(reason, Reason::Locked { .. }), "{reason}");
+    assert!(matches!(reason, Reason::Locked { .. }), "{reason:?}");
 }
 
 #[test]

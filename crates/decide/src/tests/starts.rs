@@ -24,7 +24,7 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     for resource in [Resource::Cpu, Resource::Memory] {
         harness.learned.start_cool_down(101.try_into().unwrap(), resource, NOW - HOUR);
     }
-    let text = harness.reason(101, Resource::Cpu).to_string();
+    let text = sentence(&harness.reason(101, Resource::Cpu));
     assert!(
         text.starts_with("the VM was just started, so it grows towards its configured size"),
         "{text}"

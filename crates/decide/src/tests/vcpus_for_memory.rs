@@ -53,7 +53,7 @@ fn build(_: u64, vcpus: u64) -> u64 {
 fn limit(node: &mut Node) -> MemoryLimit {
     match node.harness.reason(101, Resource::Cpu) {
         Reason::VcpusFollowMemory { limit, .. } => limit,
-        other => panic!("{other}"),
+        other => panic!("{other:?}"),
     }
 }
 

@@ -82,7 +82,7 @@ fn on_a_node_with_capacity_a_guest_keeps_its_size_and_says_why() {
     let mut node = Node::with(&[8]);
     assert_eq!(node.run(300), []);
     let reason = node.harness.reason(101, Resource::Memory);
-    assert_eq!(reason.to_string(), "keeps its 8 GiB: the node has 50 GiB free");
+    assert_eq!(sentence(&reason), "keeps its 8 GiB: the node has 50 GiB free");
     for resource in Resource::ALL {
         assert_eq!(node.harness.outlook(resource).shrink, None);
     }

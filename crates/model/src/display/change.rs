@@ -1,25 +1,9 @@
-//! The sentences of a [`Change`], its [`Outcome`], and both together as [`ChangeResult`]; and of a [`KnownPeak`].
+//! The words for a [`Change`], its [`Outcome`] and a [`KnownPeak`].
 
 use std::fmt;
 
-use super::{counted, span};
-use crate::{Amount, Change, ChangeResult, KnownPeak, Method, Outcome, Reason};
-
-impl fmt::Display for ChangeResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}; ", self.change, self.change.why())?;
-        match &self.outcome {
-            Outcome::Applied => write!(f, "applied in {}", span(self.took)),
-            outcome => {
-                write!(f, "{outcome}")?;
-                match self.now.value() {
-                    Some(now) => write!(f, " (now {now})"),
-                    None => f.write_str(" (the value now is unknown)"),
-                }
-            }
-        }
-    }
-}
+use super::counted;
+use crate::{Amount, Change, KnownPeak, Method, Outcome};
 
 impl Method {
     /// The name in messages. The `Display` form is the value in JSON.
@@ -32,29 +16,6 @@ impl Method {
             Self::VirtioMem => "virtio-mem",
             Self::Limit => "memory limit",
             Self::Cores => "cores",
-        }
-    }
-}
-
-impl Change {
-    /// The reason as the rest of the sentence "vCPUs 1 → 4: …".
-    pub fn why(&self) -> String {
-        let kind = self.method.guest();
-        let reason = match &self.reason {
-            Reason::NotAutomatic { why, .. } => why.as_ref(),
-            reason => reason,
-        };
-        match reason {
-            // The measured usage includes the threads of QEMU, which are no part of the allocation.
-            Reason::Saturated { usage } if usage.value() > self.from.value() => {
-                Reason::Saturated { usage: self.from }.sentence(kind, None)
-            }
-            Reason::ReclaimedForNode { enough, cause } if self.to.value() < enough.value() => {
-                let cause =
-                    cause.as_ref().map_or("the node needs it".to_owned(), ToString::to_string);
-                format!("needs {enough} with its headroom, and gets less because {cause}")
-            }
-            reason => reason.sentence(kind, None),
         }
     }
 }

@@ -3,9 +3,7 @@
 use std::fmt::{self, Display};
 
 use crate::VmId;
-use crate::failover::{
-    FailoverAnswer, FailoverObstacle, FailoverRisk, LocalResource, MoreGuests, Takeover,
-};
+use crate::failover::{FailoverAnswer, FailoverObstacle, LocalResource, MoreGuests, Takeover};
 
 impl FailoverAnswer {
     /// `yes`, `yes, with ballooning` or `no`.
@@ -41,17 +39,6 @@ impl Display for FailoverObstacle {
             Self::NoStatus { node } => write!(f, "{node} reports no status"),
             Self::StaysReduced { node } => write!(f, "no agent on {node} returns reclaimed memory"),
             Self::TooFast => f.write_str("guests boot faster than ballooning works"),
-        }
-    }
-}
-
-impl FailoverRisk {
-    /// The sentence for the end of the problem.
-    pub(super) fn end(self) -> &'static str {
-        match self {
-            Self::Memory => "the cluster has the memory to lose a node again",
-            Self::Quorum => "the cluster would keep its quorum without any one node",
-            Self::Start => "the HA guests can start on another node again",
         }
     }
 }

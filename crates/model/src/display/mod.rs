@@ -1,5 +1,5 @@
 //! How the types print themselves. Rust allows `Display` only in the crate of a type, and some of these texts are also the stored form.
-//! Messages that are made from several facts are in the crate `present`.
+//! The sentences of reasons, changes and events are in the crate `present`.
 
 mod capability;
 mod cause;
@@ -9,7 +9,6 @@ mod event;
 mod failover;
 mod full_node;
 mod outcome_cause;
-mod reason;
 mod release_warning;
 mod scaling_range;
 mod size_bound;
@@ -20,9 +19,7 @@ mod virtio_mem;
 mod way_to_a_range;
 mod weekly;
 
-pub use reason::{Tone, committed_suffix};
 pub use text::{counted, remaining, span};
 pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, VCPU_SLOTS_COST, offline_vcpus};
 pub use virtio_mem::VIRTIO_MEM_COSTS;
 pub use way_to_a_range::{CONFIG_FILE, how_to_begin, range_command, range_section};
-pub use weekly::rounded_memory;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Amount, OutcomeCause, PendingOption, Reason};
+use crate::{Amount, OutcomeCause, PendingOption};
 
 impl fmt::Display for OutcomeCause {
     // One line for each cause keeps the table readable.
@@ -28,7 +28,7 @@ impl fmt::Display for OutcomeCause {
             Self::NotInBaseline(why) => write!(f, "the options were set, but not stored as the configured size: {why}"),
             Self::Paused => f.write_str("this node was paused"),
             Self::PauseUnknown(file, why) => write!(f, "this node may be paused, because {} cannot be read: {why}", file.display()),
-            Self::NoQuorum => Reason::NoQuorum.fmt(f),
+            Self::NoQuorum => f.write_str("the cluster has no quorum"),
             Self::LeftNode(node) => write!(f, "the guest's configuration is no longer under node {node}"),
 
             Self::NotReadBack(why) => write!(f, "the value cannot be read back: {why}"),

@@ -148,7 +148,7 @@ fn the_figures_of_a_thousand_guests_are_small_and_lose_no_starved_one() {
     let text = part.encode().unwrap();
     assert!(text.len() < 6_000, "{} bytes", text.len());
     let (week, _) = Week::join(NOW, vec![NodeWeek::decode(text).unwrap()], &BTreeSet::new());
-    assert_eq!(week.to_string(), "500 newly starved, 500 GiB to free");
+    assert_eq!(in_one_line(&week), "500 newly starved, 500 GiB to free");
     assert!(brief(&week,).len() <= 5, "{:?}", brief(&week,));
 }
 

@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::ResourceState;
 use vm_autoscale_model::{
     Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource, SizeBound,
-    SmallCache, Tone,
+    SmallCache,
 };
+use vm_autoscale_present::reason;
+use vm_autoscale_present::reason::Tone;
 
 /// The fields of a [`ResourceState`] in the state file.
 #[derive(Serialize, Deserialize, schemars::JsonSchema)]
@@ -59,7 +61,7 @@ impl From<ResourceState> for ResourceJson {
         let tone = if state.reason.lacks_only_margin(state.need.get()) {
             Tone::Calm
         } else {
-            state.reason.tone()
+            reason::tone(&state.reason)
         };
         Self {
             unit: state.resource.unit().to_owned(),

@@ -11,6 +11,8 @@ use vm_autoscale_model::{
     Event, EventKind, GrowthLimit, Mib, Moment, NodeObstacle, Problem, Reason, Resource, Size,
     Verdict, VmId, VmRef, VmView,
 };
+use vm_autoscale_present::event;
+use vm_autoscale_present::reason;
 use vm_autoscale_present::{Loss, Shortage, ShortageCause, way_to_grow};
 
 /// The time for which a refusal must last. Balloons serve an ordinary one sooner.
@@ -161,7 +163,7 @@ impl Shortages {
     }
 
     fn record(&mut self, vm: VmRef, event: &EventKind, at: Moment) {
-        let why = event.sentence(vm.kind).to_string();
+        let why = event::sentence(event, vm.kind);
         let has_loss = matches!(event, EventKind::ProgramKilled { .. });
         let is_only_limit = matches!(event, EventKind::WantsMore { .. });
         let why = if is_only_limit { format!("at {at}: {why}") } else { why };
@@ -215,7 +217,7 @@ fn refusal(
     let value = |amount: Option<_>| amount.map_or(Size::ZERO, Size::from);
     let wants_more = value(verdict.wanted) > value(verdict.allocation.get());
     let of_guest = |step: String| ShortageCause::Guest {
-        why: verdict.reason.sentence(vm.kind(), None).to_string(),
+        why: reason::sentence(&verdict.reason, vm.kind(), None),
         step,
     };
     Some(match &verdict.reason {

@@ -93,7 +93,7 @@ impl Life {
                 verdicts: self.verdicts(),
             };
             let events = self.watch.events(&self.snapshot, &plan, &Settings::default());
-            lines.extend(events.iter().map(ToString::to_string));
+            lines.extend(events.iter().map(event::line));
             self.log.extend(events);
         }
         lines
@@ -267,7 +267,7 @@ fn messages_about(vm: VmView, settings: &Settings) -> Vec<String> {
         snapshot = with_methods(later(snapshot, TICK));
         let plan = decide::plan(&snapshot, &mut learned, settings, snapshot.at);
         let events = watch.events(&snapshot, &plan, settings);
-        lines.extend(events.iter().map(ToString::to_string));
+        lines.extend(events.iter().map(event::line));
     }
     lines
 }

@@ -58,7 +58,7 @@ fn a_shrink_names_the_need_and_the_peak_that_was_kept() {
         let want = vm.tick(used, false);
         (want.amount.0 < 7.0).then_some(want.reason)
     });
-    let text = reason.unwrap().to_string();
+    let text = vm_autoscale_present::reason::sentence(&reason.unwrap(), Default::default(), None);
     assert_eq!(text, "needs 0.5 cores, peak of the last 30 min 0.8");
 }
 

@@ -41,13 +41,13 @@ fn the_resources_of_a_running_change_are_not_committed_twice() {
             // VM 101 will get 12 GiB, of which it occupies 4 GiB.
             Resource::Memory => "(0 MiB free; 8 GiB committed to VMs)",
         };
-        let text = harness.reason(103, resource).to_string();
+        let text = sentence(&harness.reason(103, resource));
         assert!(text.ends_with(refused), "{text}");
     }
     // The changes are finished: the guest has its new memory but does not occupy it yet.
     harness.vm(101).memory.balloon.actual = Reading::known(Mib::gib(12), NOW, Source::Qemu);
     harness.vm(101).running_changes.clear();
-    let text = harness.reason(103, Resource::Memory).to_string();
+    let text = sentence(&harness.reason(103, Resource::Memory));
     assert!(text.ends_with("(0 MiB free; 8 GiB committed to VMs)"), "{text}");
     harness.vm(102).running_changes.clear();
     assert_ne!(harness.tick().changes, []);
@@ -91,7 +91,7 @@ fn the_allocations_of_unselected_vms_count_as_committed() {
     harness.snapshot.host.unselected = known(others);
     assert_eq!(harness.tick().changes, []);
     harness.snapshot.host.unselected = Reading::unknown("VM 300: no such file");
-    let why = harness.reason(101, Resource::Memory).to_string();
+    let why = sentence(&harness.reason(101, Resource::Memory));
     assert!(why.contains("VM 300: no such file"), "{why}");
     others.untouched = Mib::gib(3);
     harness.snapshot.host.unselected = known(others);

@@ -44,7 +44,7 @@ impl Node {
             events.extend(self.tracker.events(&self.snapshot, &plan, &self.settings));
         }
         self.log.extend(events.iter().cloned());
-        let texts = events.iter().map(ToString::to_string);
+        let texts = events.iter().map(event::line);
         texts.filter(|text| text.contains(words)).collect()
     }
 }

@@ -24,6 +24,7 @@ use vm_autoscale_plans::{
     memory_at_start,
 };
 use vm_autoscale_preparation::Resize;
+use vm_autoscale_present::change::why;
 use vm_autoscale_schedule::ticks::{Runner, Schedule};
 use vm_autoscale_schedule::visits::BEAT;
 
@@ -502,7 +503,7 @@ impl Agent {
         self.last_change = now;
         self.changes += 1;
         let (vm, outcome) = (change.vm, done.outcome.word());
-        self.log.push((now, format!("VM {vm}: {change}, {outcome}: {}", change.reason)));
+        self.log.push((now, format!("VM {vm}: {change}, {outcome}: {}", why(change))));
     }
 
     /// Runs the commands whose guests are free. A release waits for its guest, and any other command is tried once.

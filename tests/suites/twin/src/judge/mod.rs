@@ -26,6 +26,7 @@ mod scale_ups;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_model::{Change, ChangeResult, Reason, Resource};
+use vm_autoscale_present::change::why;
 
 use crate::day::{Command, Day, END, Event, OWN_USE, QEMU, Trouble, What};
 use crate::generate::RESERVE;
@@ -434,7 +435,7 @@ impl Judge {
         };
         let is_above = change.to.value() > (size + 64) as f64;
         if is_above && !world.past().any(has_lasted) {
-            let what = format!("guest {}: {change}: {}", vm.guest.id, change.reason);
+            let what = format!("guest {}: {change}: {}", vm.guest.id, why(change));
             self.fail(world, Kind::GrowsWithoutReads, what);
         }
     }
@@ -486,14 +487,14 @@ impl Judge {
             let after = now - at;
             let kind = if after <= 20 { Kind::OwnShrink } else { Kind::ShrinksAndGrows };
             let what =
-                format!("guest {id} grew {after} s after a shrink: {change}: {}", change.reason);
+                format!("guest {id} grew {after} s after a shrink: {change}: {}", why(change));
             self.fail(world, kind, what);
         } else if change.to.value() > size
             && matches!(change.reason.cause(), Reason::CacheTooSmall { .. })
         {
             self.check_cache_growth(world, done);
         } else if change.to.value() > size && !world.past().any(is_rise) {
-            let what = format!("guest {id}: {change}: {}", change.reason);
+            let what = format!("guest {id}: {change}: {}", why(change));
             self.fail(world, Kind::GrowsWithoutNeed, what);
         }
     }
