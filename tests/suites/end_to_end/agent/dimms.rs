@@ -1,5 +1,6 @@
 //! A VM that has grown by DIMMs boots with its configured memory.
 
+use crate::api::releases::{PREVIEW, warnings};
 use vm_autoscale_options::VmConfig;
 
 use super::support::{Daemon, MORE_MEMORY, Node, QUICK, Vm, eventually};
@@ -90,4 +91,15 @@ fn a_released_vm_keeps_its_dimms_until_its_power_cycle() {
     node.await_boot(101);
     assert_eq!(node.vm(101).memory_mib, 4096);
     assert!(!node.conf(101).contains("autoscale"), "{}", node.conf(101));
+}
+
+#[test]
+fn the_preview_of_a_release_says_that_the_guest_needs_its_dimms_as_the_result_does() {
+    let (node, _daemon) = grown("l26");
+    node.set_load(101, |load| load.memory_mib = 4200.0.into());
+    eventually("the preview has the need", || warnings(&node, PREVIEW).contains("the guest needs"));
+    for body in [PREVIEW, "{}"] {
+        let warnings = warnings(&node, body);
+        assert!(warnings.contains("has only 4 GiB after its next power cycle"), "{warnings}");
+    }
 }

@@ -15,7 +15,7 @@ mod matrix;
 mod orders;
 mod reads;
 mod records;
-mod releases;
+pub(crate) mod releases;
 mod rightsize;
 mod tags;
 mod tenants;

@@ -28,13 +28,13 @@ fn lock(node: &Node, locked: bool) {
 }
 
 /// The warnings in the answer to a release of VM 101 with this `body`.
-fn warnings(node: &Node, body: &str) -> String {
+pub(crate) fn warnings(node: &Node, body: &str) -> String {
     let answer = ask(node, "POST", "guests/qemu/101/release", body);
     assert_eq!(answer.status, 200, "{}", answer.body);
     answer.body["data"]["attention"].to_string()
 }
 
-const PREVIEW: &str = r#"{"dry_run": true}"#;
+pub(crate) const PREVIEW: &str = r#"{"dry_run": true}"#;
 
 #[test]
 fn the_preview_of_a_release_names_what_it_waits_for_and_changes_nothing() {
@@ -47,22 +47,6 @@ fn the_preview_of_a_release_names_what_it_waits_for_and_changes_nothing() {
     daemon.await_decisions(2);
     assert!(node.conf(101).contains("autoscale") && node.vm(101).vcpus >= 4);
     assert!(!daemon.log().contains("release by"), "{}", daemon.log());
-}
-
-#[test]
-fn the_preview_of_a_release_has_the_warnings_of_its_result() {
-    let vm = Vm::new(101).cores(8).vcpus(1).cpu(2.5).without("balloon").uses_memory(3900.0);
-    let node = Node::with([vm]);
-    node.write_config(&format!("{QUICK}vms: {{101: {{memory: {{method: dimm, max: 200%}}}}}}\n"));
-    let daemon = node.daemon();
-    crate::hand::applied(&daemon, 101, "memory");
-    crate::hand::applied(&daemon, 101, "cpu");
-    node.agent(["pause"]).succeeded();
-    node.set_load(101, |load| load.memory_mib = 4200.0.into());
-    eventually("the preview has the need", || warnings(&node, PREVIEW).contains("the guest needs"));
-    let preview = warnings(&node, PREVIEW);
-    assert!(preview.contains("has only 4 GiB after its next power cycle"), "{preview}");
-    assert_eq!(warnings(&node, "{}"), preview);
 }
 
 #[test]

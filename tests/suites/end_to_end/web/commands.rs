@@ -173,11 +173,11 @@ fn the_buttons_give_windows_a_cpu_limit_and_prepare_a_container() {
     let (mut play, browser) = Play::open(&[]);
     configure(
         &mut play,
-        "{select: {vms: [107, 204]}, vms: {107: {cpu: {max: 6}}, 204: {cpu: {max: 4}}}}",
+        "{select: {vms: [107, 204]}, vms: {107: {cpu: {max: 6}}, 204: {cpu: {max: 6}}}}",
     );
     for (vmid, button, shows_it) in [
         (107, "Use a CPU limit…", "qm pending 107 | grep -q 'new cpulimit: 4'"),
-        (204, "Prepare…", "pct config 204 | grep -qx 'cores: 4'"),
+        (204, "Prepare…", "load 204 cpu 6 && pct config 204 | grep -qx 'cores: 6'"),
     ] {
         open_guest(&browser, vmid, "managed");
         browser.says(button);
