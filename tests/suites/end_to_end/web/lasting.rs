@@ -61,7 +61,7 @@ fn an_order_is_confirmed_by_keyboard_and_its_outcome_stays() {
     browser.says("Stop managing it");
     browser.run(
         "const sent = window.fetch;
-         window.fetch = (path, request) => path.endsWith('/release') ? (window.fetch = sent, Promise.reject()) : sent(path, request)",
+         window.fetch = (path, request) => path.endsWith('/release') && !request.body.includes('dry_run') ? (window.fetch = sent, Promise.reject()) : sent(path, request)",
     );
     browser.click("Release…");
     let confirm = || {

@@ -127,7 +127,7 @@ fn a_recommendation_is_applied_unless_it_has_changed() {
     // The remedy beside the range does the same.
     site.node.write_config(&RECOMMEND.replace("min: 4", "min: 8"));
     site.agent.take().unwrap().stop();
-    site.agent = Some(site.node.daemon());
+    site.agent.insert(site.node.daemon()).await_decisions(2);
     browser.says("→ 8 cores");
     browser.click("Apply…");
     super::play::confirm(&browser, "Apply the change of 1 guest", 1);
