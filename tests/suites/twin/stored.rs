@@ -109,3 +109,24 @@ fn an_unmanaged_auto_ballooned_vm_gets_its_memory_back_after_growth() {
         assert_lacks(name, &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone]);
     }
 }
+
+/// A neighbour rises within its configured size, and gets a lead that it never touches.
+#[test]
+fn a_job_keeps_its_growth_while_the_present_needs_fit() {
+    for name in ["rise-beside-a-job", "lead-at-pvestatd-target", "arrival-at-pvestatd-target"] {
+        assert_lacks(name, &[Kind::LossOfUsedMemory]);
+    }
+}
+
+/// Without the agent, pvestatd would take the memory from VMs that the agent holds now.
+#[test]
+fn idle_memory_goes_to_an_unmanaged_auto_ballooned_vm_beside_growth() {
+    for name in ["idle-half-beside-an-unmanaged-vm", "idle-cache-beside-an-unmanaged-vm"] {
+        assert_lacks(name, &[Kind::KillWithoutRange, Kind::LossWithinSize]);
+    }
+}
+
+#[test]
+fn a_vm_that_has_opted_out_keeps_auto_ballooning_after_a_pause() {
+    assert_lacks("opted-out-before-a-pause", &[Kind::OptedOutStaysReduced]);
+}

@@ -270,9 +270,11 @@ impl Evaluation<'_> {
         // A boot is a rise too, but the node has not granted the size with which the VM has started.
         let is_new =
             is_starting(vm) && !learned.state(vm.id, Resource::Memory).balloon.is_agents(vm);
+        // Even below the reserve, the growth of another guest goes first.
+        let is_last_resort = self.node.is_below_reserve && !self.node.has_growth;
         let rises = method.method.resource() == Resource::Memory
             && self.rises(vm, learned)
-            && !self.node.is_below_reserve
+            && !is_last_resort
             && !is_new;
         let mut protected = match (rises, self.node.is_running_out) {
             (true, false) => method.allocation,

@@ -84,7 +84,7 @@ pub(crate) struct Allowance {
 /// What the node must know to rank the parts of a scale-up. The sizes count from the allocation at which it starts.
 #[derive(Default)]
 pub(crate) struct ScaleUp {
-    /// The first part, which needs no grant because the guest occupies it already.
+    /// The first part, which needs no grant because the guest occupies it already, or the last scale-up is still bringing it.
     pub(crate) occupied: Size,
     /// The memory that the guest lacks of its present need plus two margins. Zero for CPU.
     pub(crate) needed: Size,
@@ -340,7 +340,10 @@ impl Evaluation<'_> {
     ) -> (UsableMethod, Size) {
         let at_target = present.at_target();
         if present.to_target >= Size::ZERO || !at_target.grows_to(need.for_rise) {
-            return (present.clone(), Size::ZERO);
+            // The account has the rest of the last scale-up already. A node that can run out checks it again.
+            let is_backed = self.node.sizes_fit && !self.node.is_below_reserve;
+            let arriving = if is_backed { present.to_target.max(Size::ZERO) } else { Size::ZERO };
+            return (present.clone(), arriving);
         }
         // The balloon of a boot would take memory that the guest needs, so the scale-up starts from its target. The guest has that
         // memory already, and needs no grant for it while the node has its reserve.

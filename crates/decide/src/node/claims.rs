@@ -17,6 +17,8 @@ pub(super) enum Rank {
     BallooningTarget,
     /// The growth that programs use. The largest growth of the lowest priority comes last, so that a shortage ends only one job.
     UsedGrowth(Reverse<u32>, Mib),
+    /// The memory without which pvestatd would do so once the guests had touched what they have got.
+    AheadOfPvestatd,
     /// The rest of the margin of a VM with a range, and then its headroom. Without growth, both belong to its present need.
     Margin,
     Headroom,
@@ -129,7 +131,11 @@ impl Claim {
             && guest.grant.standing().has_range
             && !adjustment.is_filled_at_boot;
         let below_configured = if gives {
-            let half = (adjustment.configured * TUNING.kept_from_growth).min(configured);
+            // Without the agent, pvestatd would take the idle half of an auto-ballooned VM for an unmanaged one.
+            let half = match adjustment.pvestatd_size {
+                Some(_) => Size::ZERO,
+                None => (adjustment.configured * TUNING.kept_from_growth).min(configured),
+            };
             [
                 (Rank::Recent, recent.min(half)),
                 (Rank::Peak, peak.min(half)),

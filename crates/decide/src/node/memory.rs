@@ -42,6 +42,8 @@ pub(crate) struct NodeMemory {
     pub(crate) configured: Size,
     /// The available memory, without the scale-ups that are running.
     pub(crate) available: Size,
+    /// The same as it was read, without any scale-up.
+    unoccupied: Size,
     /// The memory that would be free if each guest occupied all that the table above counts for it.
     free: Size,
     /// The counted memory for which the agent reclaims nothing, because a reading is doubtful, `memory_overcommit` allows it, or
@@ -260,6 +262,7 @@ impl NodeMemory {
             capacity: terms.capacity(),
             configured: terms.configured(),
             available: terms.above_reserve - terms.managed.growing,
+            unoccupied: terms.above_reserve,
             free: terms.free(),
             tolerated: terms.tolerated(),
             covered: terms.covered(),
@@ -339,7 +342,7 @@ impl NodeMemory {
             && self.protected_vm().is_some()
             && self.available < self.for_auto_ballooned() - self.slack();
         let is_shrinking_others = squeezes_auto_ballooned
-            && self.available + self.being_freed < self.for_shrinkable() - self.slack();
+            && self.unoccupied + self.being_freed < self.for_shrinkable() - self.slack();
         NodePressure {
             is_buffer_gone: self.is_buffer_gone(),
             is_below_reserve: self.available < Size::ZERO,
@@ -404,6 +407,12 @@ impl NodeMemory {
         } else {
             Size::ZERO
         }
+    }
+
+    /// The part of that memory which can be missing although pvestatd shrinks nothing yet: the slack, and what guests have not touched.
+    pub(super) fn unseen_by_pvestatd(&self) -> Size {
+        self.slack()
+            + (self.unoccupied - self.free - self.tolerated - self.rounding).max(Size::ZERO)
     }
 
     /// The memory that stays available beside new growth for that reason. pvestatd cannot tell growth from the memory that other VMs

@@ -83,7 +83,9 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
         if has_growth { kept_for_auto_ballooned(grants, memory) } else { Default::default() };
     let mut kept_free = for_configured((memory.buffer - for_target).max(Size::ZERO));
     kept_free.extend(awaited);
-    kept_free.push((Rank::BallooningTarget, for_target));
+    let ahead = for_target.min(memory.unseen_by_pvestatd());
+    kept_free.push((Rank::BallooningTarget, for_target - ahead));
+    kept_free.push((Rank::AheadOfPvestatd, ahead));
     kept_free.push((rank_of_auto_ballooned(grants), for_auto_ballooned));
     let beside_buffer = (for_target - memory.buffer).max(Size::ZERO) + for_auto_ballooned;
     let for_max_memory = (memory.above_max_memory - beside_buffer).max(Size::ZERO);
@@ -165,14 +167,14 @@ fn awaited_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Vec<(Rank, Size
 }
 
 /// The memory that stays free beside growth so that pvestatd shrinks no VM, and the further memory beside the buffer with which it gives
-/// them their sizes. VMs give no more for this than the growth has taken.
+/// them their sizes. The first is no more than the growth has taken. The second has no such limit, because pvestatd returns memory too
+/// slowly for a rise, and the VMs that it would otherwise take that memory from are the agent's now.
 fn kept_for_auto_ballooned(grants: &[&mut Grant], memory: &NodeMemory) -> (Size, Size) {
     let reclaimed: Size = grants.iter().map(|g| g.measured().reclaimed).sum();
     let without_growth =
         (memory.free_after_shrinks() - reclaimed + memory.growth.in_use).max(Size::ZERO);
     let for_target = memory.for_shrinkable().min(without_growth);
-    let further =
-        memory.to_fill_auto_ballooned().min(without_growth) - for_target.max(memory.buffer);
+    let further = memory.to_fill_auto_ballooned() - for_target.max(memory.buffer);
     (for_target, further.max(Size::ZERO))
 }
 

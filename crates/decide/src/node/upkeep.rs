@@ -170,7 +170,9 @@ impl Guest<'_> {
         // pvestatd sets a new target every ten seconds, so this cannot wait until the size has settled.
         let is_live = own.iter().all(|change| change.method.moves_balloon())
             && self.grant.allowed().method.is_some_and(Method::moves_balloon);
-        let is_set = !own.is_empty() || balloon.set_by() == SetBy::Agent;
+        // A VM that has opted out stays with pvestatd once a pause or a stop has handed it back.
+        let is_kept = self.grant.standing().is_automatic || balloon.is_lasting();
+        let is_set = !own.is_empty() || is_kept && balloon.set_by() == SetBy::Agent;
         let is_moved = (is_set && !self.only_plugs(own)) || self.awaits_shares();
         (is_live && is_moved && !is_edited).then(|| self.end_of_auto_ballooning())
     }
