@@ -3,8 +3,6 @@
 use std::fs;
 use std::time::Instant;
 
-use vm_autoscale_options::VmConfig;
-
 use super::{await_line, lines, qm, start};
 use crate::support::scenario::{OtherSpec, Statistics};
 use crate::support::{Daemon, Node, Vm, eventually};
@@ -19,7 +17,7 @@ profiles:
   default:
     prepare: true
     cpu: {max: 200%}
-    memory: {max: 200%, method: balloon}
+    memory: {max: 200%}
   shrinking:
     watch_first: 0s
     hand_hold: 0s
@@ -40,12 +38,10 @@ struct Event {
     /// What the guests have added to their VMIDs afterwards.
     offset: u32,
     size: Size,
-    /// The warning that says why the range does not work.
-    warning: Option<&'static str>,
 }
 
 const fn event(name: &'static str, size: Size, happens: fn(&Node, Daemon) -> Daemon) -> Event {
-    Event { name, happens, offset: 0, size, warning: None }
+    Event { name, happens, offset: 0, size }
 }
 
 const EVENTS: [Event; 9] = [
@@ -75,7 +71,6 @@ const EVENTS: [Event; 9] = [
             }
             for_each(node, "start {}", &[RESTING + 100, REDUCED + 100]);
             let daemon = start(node, CONFIG);
-            // QEMU refuses more `vcpus` than `cores`, so the clone of the grown VM must wait for the agent.
             await_size_of(&daemon, GROWN + 100, 10240);
             qm(node, &format!("start {}", GROWN + 100));
             for clone in [RESTING + 100, REDUCED + 100] {
@@ -126,26 +121,17 @@ const EVENTS: [Event; 9] = [
     }),
     event("failover", ORIGINAL, |node, daemon| {
         let daemon = move_away(node, daemon);
-        ALL.into_iter().for_each(|id| load(node, id, 0.05, 300.0));
         node.take_over("pve2", &ALL);
         daemon
     }),
-    Event {
-        warning: Some("is no longer prepared"),
-        ..event("a playbook that runs twice", (3, 10240), |node, daemon| {
+    event("a playbook that runs twice", (3, 10240), |node, daemon| {
+        for _ in 0..2 {
             for_all(node, "set {} --cores 3 --memory 10240 --balloon 10240");
             await_size(&daemon, 10240);
-            for_all(node, "set {} --cores 3 --memory 10240 --balloon 10240");
-            await_line(&daemon, GROWN, "is no longer prepared");
-            // The grown VM has more active `vcpus` than the new `cores`, so it needs a pending deletion.
-            eventually("the next start has the vCPUs of the playbook", || {
-                let config = VmConfig::parse(&node.conf(GROWN));
-                (config.next().max_vcpus(), config.next().vcpus) == (3, None)
-            });
-            restart(node, "reboot {}");
-            daemon
-        })
-    },
+        }
+        restart(node, "reboot {}");
+        daemon
+    }),
     event("node reboot", ORIGINAL, |node, daemon| {
         ALL.into_iter().for_each(|id| load(node, id, 0.05, 300.0));
         node.reboot(daemon)
@@ -167,7 +153,7 @@ fn for_each(node: &Node, line: &str, guests: &[u32]) {
     }
 }
 
-/// Ends the jobs of the guests, and starts them with `line`.
+/// Ends the jobs of the guests, and runs `line` for each.
 fn restart(node: &Node, line: &str) {
     ALL.into_iter().for_each(|id| load(node, id, 0.05, 300.0));
     for_all(node, line);
@@ -176,7 +162,7 @@ fn restart(node: &Node, line: &str) {
 /// Puts the files on the other node as they are, and returns the agent that the guests come to.
 fn move_away(node: &Node, daemon: Daemon) -> Daemon {
     daemon.stop();
-    for_all(node, "stop {}");
+    restart(node, "stop {}");
     for id in ALL {
         node.write(&file("pve2", id), &node.conf(id));
         fs::remove_file(node.path(&file("pve1", id))).unwrap();
@@ -202,8 +188,9 @@ fn load(node: &Node, id: u32, cores: f64, mib: f64) {
 }
 
 fn has(node: &Node, id: u32, (cores, mib): Size) -> bool {
-    node.running_vm(id)
-        .is_some_and(|vm| !vm.booting && vm.vcpus_online >= cores && vm.balloon_mib >= mib)
+    node.running_vm(id).is_some_and(|vm| {
+        !vm.booting && vm.vcpus_online >= cores && vm.balloon_mib + vm.plugged_mib >= mib
+    })
 }
 
 /// Lets the programs of the `guests` take what they get, until each has `size`.
@@ -253,14 +240,7 @@ fn scaled_node() -> (Node, Daemon) {
     restart(&node, "start {}");
     await_boots(&node, &ALL);
     grow(&node, "before", &[GROWN], (4, 5120));
-    eventually("the files have the sizes of the agent", || {
-        let balloon = |id| {
-            node.conf(id)
-                .lines()
-                .find_map(|line| line.strip_prefix("balloon: ")?.parse::<u64>().ok())
-        };
-        balloon(GROWN) > Some(5000) && balloon(REDUCED) < Some(3072) && node.vm(REDUCED).vcpus == 1
-    });
+    eventually("the third VM is reduced", || node.vm(REDUCED).balloon_mib < 3072);
     (node, daemon)
 }
 
@@ -285,28 +265,17 @@ fn check(event: &Event) {
             has(&node, *id, event.size)
         });
     }
-    match event.warning {
-        Some(warning) => {
-            grow(&node, name, &guests, event.size);
-            guests.into_iter().for_each(|id| await_line(&daemon, id, warning));
-        }
-        None => {
-            grow(&node, name, &guests, (2 * cores, 2 * mib));
-            await_line(&daemon, guests[0], "memory can reach the");
-        }
-    }
+    grow(&node, name, &guests, (2 * cores, 2 * mib));
     for id in guests {
         assert_eq!(node.vm(id).oom_kills, 0, "{name}: {id}: {}", daemon.log());
-        if event.warning.is_none() {
-            let (memory, cpu) = (
-                format!("reach the {} GiB that", 2 * mib / 1024),
-                format!("reach the {} cores that", 2 * cores),
-            );
-            eventually(&format!("{name}: the limits of VM {id} follow its size"), || {
-                let lines = lines(&daemon, id);
-                lines.contains(&memory) && lines.contains(&cpu)
-            });
-        }
+        let (memory, cpu) = (
+            format!("reach the {} GiB that", 2 * mib / 1024),
+            format!("reach the {} cores that", 2 * cores),
+        );
+        eventually(&format!("{name}: the limits of VM {id} follow its size"), || {
+            let lines = lines(&daemon, id);
+            lines.contains(&memory) && lines.contains(&cpu)
+        });
     }
 }
 

@@ -193,10 +193,12 @@ fn a_power_cycle_that_would_leave_a_grown_vm_below_its_need_has_a_warning() {
         node.set_load(101, |load| load.memory_mib = (vm.total_mib - 300.0).min(3000.0).into());
         vm.total_mib > 3300.0
     });
-    qm(&node, "set 101 --memory 2048 --balloon 0");
+    // The agent would bring the balloon back otherwise.
+    reload(&node, &daemon, &FILE.replace("prepare: true", "prepare: false"));
+    qm(&node, "set 101 --memory 2560 --balloon 0");
     for command in ["status", "doctor 101"] {
         eventually(&format!("{command} has the warning"), || {
-            run(&node, command).stdout.contains("and has only 2 GiB after its next power cycle")
+            run(&node, command).stdout.contains("and has only 2.5 GiB after its next power cycle")
         });
     }
 }
