@@ -271,10 +271,23 @@ it_keeps_a_grown_vm_over_an_upgrade_and_can_undo_its_preparation() {
   inside apt-get install -qy /packages/new.deb
   eventually "the guest has its maximums" grows_to 4 8192
   same "$(guest oom_kills)" 0
+
+  # After a power cycle, the VM has the admin's sizes in its file, and grows as before.
+  used=600
+  grows_to 0 0
+  inside "$node/usr/sbin/qm" reboot 117
+  inside "$node/usr/sbin/qm" config 117 | grep -E '^(cores|memory):' >"$work/options"
+  same "$(cat "$work/options")" $'cores: 2\nmemory: 4096'
+  eventually "the guest has its maximums again" grows_to 4 8192
+  same "$(guest oom_kills)" 0
+
   inside "$node/usr/sbin/qm" shutdown 117
   inside vm-autoscale --root "$node" release 117 --undo-prepare
   inside "$node/usr/sbin/qm" config 117 | grep -E '^(args|cores|vcpus|memory|balloon|shares|hotplug):' >"$work/options"
   same "$(cat "$work/options")" $'cores: 2\nmemory: 4096'
+  inside apt-get remove -qy vm-autoscale
+  is_in_state inactive
+  inside "$node/usr/sbin/qm" start 117
 }
 
 it_stays_disabled_or_masked_over_an_upgrade() {
