@@ -95,8 +95,10 @@ fn memory_beyond_the_balloon_comes_in_dimms() {
     assert!(node.conf(102).contains("memory: 2048\n"), "{released}");
     assert!(node.vm(101).memory_mib >= 4096, "{released}");
     assert!(node.conf(101).ends_with("[PENDING]\nmemory: 2048\n"), "{}", node.conf(101));
-    let line = "(it was 2 GiB) until the next power cycle";
-    assert!(released.contains(line), "{released}");
+    // The program is still rising, so its need can be on either side of the configured size.
+    let lines =
+        ["(it was 2 GiB) until the next power cycle", "has only 2 GiB after its next power cycle"];
+    assert!(lines.iter().any(|line| released.contains(line)), "{released}");
     let warns = |vm| released.contains(&format!("to prevent that: qm set {vm} --delete balloon"));
     assert!(warns(101) && !warns(102), "{released}");
 }
