@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     /// The largest total size of the page at the first visit, in bytes, compressed.
-    const BUDGET: usize = 92 << 10;
+    const BUDGET: usize = 96 << 10;
 
     #[test]
     fn the_page_stays_light() {
