@@ -53,7 +53,7 @@ const EVENTS: [Event; 9] = [
     }),
     event("resize down", (1, 3072), |node, daemon| {
         for_all(node, "shutdown {}");
-        for_all(node, "set {} --cores 1 --vcpus 1 --memory 3072 --balloon 3072");
+        for_all(node, "set {} --cores 1 --memory 3072 --balloon 3072");
         await_size(&daemon, 3072);
         restart(node, "start {}");
         daemon
@@ -69,23 +69,22 @@ const EVENTS: [Event; 9] = [
                 qm(node, &format!("set {clone} --cores 3 --memory 10240"));
                 node.behave(clone, |guest| guest.statistics = Statistics::NewQemuNewKernel);
             }
-            for_each(node, "start {}", &[RESTING + 100, REDUCED + 100]);
+            qm(node, "start 202");
             let daemon = start(node, CONFIG);
+            // The agent does not guess whose `vcpus` a resized clone has, and names this command instead.
+            eventually("status names the command", || {
+                node.agent(["status"]).stdout.contains("`qm set 203 --delete vcpus`")
+            });
+            qm(node, "set 203 --delete vcpus");
+            await_size_of(&daemon, REDUCED + 100, 10240);
+            qm(node, "start 203");
             await_size_of(&daemon, GROWN + 100, 10240);
             qm(node, &format!("start {}", GROWN + 100));
-            for clone in [RESTING + 100, REDUCED + 100] {
-                await_line(
-                    &daemon,
-                    clone,
-                    &format!("of the 20 GiB that you allow. Run `qm reboot {clone}`"),
-                );
-                if clone != REDUCED + 100 {
-                    eventually("the clone has its size at its first start", || {
-                        has(node, clone, (3, 10240))
-                    });
-                }
-                qm(node, &format!("reboot {clone}"));
-            }
+            await_line(&daemon, RESTING + 100, "of the 20 GiB that you allow. Run `qm reboot 202`");
+            eventually("the clone has its size at its first start", || {
+                has(node, RESTING + 100, (3, 10240))
+            });
+            qm(node, "reboot 202");
             daemon
         })
     },
@@ -144,11 +143,7 @@ fn file(node: &str, id: u32) -> String {
 
 /// Runs `qm` for each guest, with its VMID in place of `{}`.
 fn for_all(node: &Node, line: &str) {
-    for_each(node, line, &ALL);
-}
-
-fn for_each(node: &Node, line: &str, guests: &[u32]) {
-    for id in guests {
+    for id in ALL {
         qm(node, &line.replace("{}", &id.to_string()));
     }
 }

@@ -179,10 +179,8 @@ fn a_starved_vm_that_waits_for_its_power_cycle_is_not_told_to_prepare_again() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_power_cycle_that_would_leave_a_grown_vm_below_its_need_has_a_warning() {
-    let node = large_node([Vm::stock(101).memory(2048)]);
-    let daemon = start(&node, FILE);
-    await_line(&daemon, 101, "qm reboot 101");
-    qm(&node, "reboot 101");
+    let node = large_node([Vm::stock(101).memory(16384).balloon(2048).set("shares", 0)]);
+    let daemon = start(&node, &FILE.replace("prepare: true", "prepare: false"));
     await_line(&daemon, 101, "memory can reach the 16 GiB");
     eventually("the balloon is full", || {
         let vm = node.vm(101);
@@ -193,12 +191,11 @@ fn a_power_cycle_that_would_leave_a_grown_vm_below_its_need_has_a_warning() {
         node.set_load(101, |load| load.memory_mib = (vm.total_mib - 300.0).min(3000.0).into());
         vm.total_mib > 3300.0
     });
-    // The agent would bring the balloon back otherwise.
-    reload(&node, &daemon, &FILE.replace("prepare: true", "prepare: false"));
-    qm(&node, "set 101 --memory 2560 --balloon 0");
+    node.set_load(101, |load| load.memory_mib = 3000.0.into());
+    qm(&node, "set 101 --memory 2048 --balloon 0");
     for command in ["status", "doctor 101"] {
         eventually(&format!("{command} has the warning"), || {
-            run(&node, command).stdout.contains("and has only 2.5 GiB after its next power cycle")
+            run(&node, command).stdout.contains("and has only 2 GiB after its next power cycle")
         });
     }
 }
