@@ -51,8 +51,11 @@ fn remedy(verdict: &Verdict, kind: GuestKind, assessed: Option<&GuestNeed>) -> O
     }
     let is_at_max = matches!(verdict.reason, Reason::AtMax { .. });
     let need = assessed.map(|guest| guest.resource(verdict.resource));
+    // A higher ceiling gains nothing at a maximum that the admin has set.
+    let gains_by_ceiling =
+        !is_at_max || is_at_ceiling(verdict) && need.is_some_and(|need| need.maximum.is_none());
     match need {
-        Some(need) if need.ceiling_is_pending && (is_at_ceiling(verdict) || !is_at_max) => {
+        Some(need) if need.ceiling_is_pending && gains_by_ceiling => {
             return Some(Remedy::PowerCycle);
         }
         Some(need) if need.cannot_grow => return need.advised.map(|_| Remedy::Rightsize),
