@@ -238,6 +238,12 @@ grows_to() {
   [ "$(guest vcpus_online)" -ge "$1" ] && [ $(($(guest balloon_mib) + $(guest plugged_mib))) -ge "$2" ]
 }
 
+# Succeeds once VM 117 has $1 vCPUs for a load that takes little memory.
+is_busy_with() {
+  used=500
+  grows_to "$1" 0
+}
+
 # Follows the README's quick start with the package $1, for a stock VM of 2 cores and 4 GiB.
 follow_quick_start() {
   simulate_node
@@ -278,6 +284,8 @@ it_keeps_a_grown_vm_over_an_upgrade_and_can_undo_its_preparation() {
   inside "$node/usr/sbin/qm" reboot 117
   inside "$node/usr/sbin/qm" config 117 | grep -E '^(cores|memory):' >"$work/options"
   same "$(cat "$work/options")" $'cores: 2\nmemory: 4096'
+  # Memory that rises together with the load would hold the vCPUs back.
+  eventually "the guest has its vCPUs again" is_busy_with 4
   eventually "the guest has its maximums again" grows_to 4 8192
   same "$(guest oom_kills)" 0
 
