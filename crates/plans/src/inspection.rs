@@ -117,7 +117,13 @@ impl Inspection {
             // The settings that the capabilities name must start on each node, too.
             host_cpus: places.cpus().unwrap_or(1),
         };
-        let can = capabilities(&config, running, wish);
+        // A node that is offline takes no slots from a running VM.
+        let has_slots = config.has_vcpu_hotplug() && config.most_vcpus() > 1;
+        let host_cpus = match (places.cpus(), places.here.cpus) {
+            (None, Some(here)) if has_slots => here,
+            _ => wish.host_cpus,
+        };
+        let can = capabilities(&config, running, TargetSize { host_cpus, ..wish });
         let automatic =
             runs && config.auto_ballooning().can_lower() && can.balloon.obstacle().is_none();
 
