@@ -6,7 +6,7 @@
 //! Only our record, our line in the notes and our words in `args` are evidence. A VM that merely has the values of a prepared one is
 //! plain, because a fleet from one template has many such likenesses.
 //!
-//! Up to version 0.8, a preparation overwrote `cores` or `memory`. [`overwritten`] converts such VMs.
+//! Up to version 0.8, a preparation overwrote `cores` or `memory`. The module `overwritten` converts such VMs.
 
 mod awaited;
 mod change;

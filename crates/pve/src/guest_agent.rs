@@ -41,7 +41,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GuestAgentError {
-    /// See [`has_guest_agent`].
+    /// See [`vm_autoscale_options::VmConfig::has_guest_agent`].
     #[error("the guest agent is used only in a Linux VM with `agent: 1`")]
     Unsuitable,
     /// Proxmox VE works on the VM.

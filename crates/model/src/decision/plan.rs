@@ -26,7 +26,7 @@ pub struct Plan {
     /// The sizes that the agent sets without a command.
     #[serde(skip)]
     pub live: LiveSizes,
-    /// The guests that can get more memory, and therefore get [visits](crate::visits).
+    /// The guests that can get more memory, and therefore get visits.
     #[serde(skip)]
     pub watched: BTreeSet<VmId>,
     /// The containers that keep [a gap](crate::gap_above) between their size and their hard limit, each with its maximum.
