@@ -156,6 +156,7 @@ fn a_scale_up_does_not_wait_for_the_lock_of_a_migration_and_its_end_is_no_error(
     daemon.eventually("the need is known", |state| state["vms"][0]["memory"]["need"].is_number());
     let _migration = node.lock_config(101);
     node.set_conf(101, "lock", Some("migrate"));
+    daemon.await_decisions(2);
     node.set_load(101, |load| load.memory_mib = Curve::Constant(1700.0));
     daemon.says("applied in");
     assert!(!daemon.log().contains("applied in 10 s"), "{}", daemon.log());
