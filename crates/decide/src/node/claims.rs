@@ -17,7 +17,7 @@ pub(super) enum Rank {
     BallooningTarget,
     /// The growth that programs use. The largest growth of the lowest priority comes last, so that a shortage ends only one job.
     UsedGrowth(Reverse<u32>, Mib),
-    /// The memory without which pvestatd would do so once the guests had touched what they have got.
+    /// The further memory that keeps pvestatd from shrinking a VM without a range once the guests touch all that they have got.
     AheadOfPvestatd,
     /// The rest of the margin of a VM with a range, and then its headroom. Without growth, both belong to its present need.
     Margin,
