@@ -35,11 +35,20 @@ impl World<'_> {
         if guest.has_ceiling && edit == Edit::DeleteShares {
             return;
         }
+        // Proxmox VE asks for a new `balloon` with a smaller size. If that is the admin's own value, it does so without the agent too.
+        let own_balloon = vm.configured.at_next_start("balloon").map(|it| it.parse().unwrap());
+        let balloon = next.balloon.map(|balloon| balloon.0 as i64);
+        let edit = match edit {
+            Edit::Resize(mib) if balloon > Some(mib) && balloon == own_balloon => {
+                Edit::MemoryAndBalloon(mib)
+            }
+            edit => edit,
+        };
         let meant = edit.settings(guest);
         let mut sent = meant.clone();
         // Without the agent's `balloon`, Proxmox VE would not ask the admin for one.
         if let Edit::Resize(mib) = edit
-            && next.balloon.is_some_and(|balloon| balloon.0 as i64 > mib)
+            && balloon > Some(mib)
         {
             sent.push(("balloon", Some(mib.to_string())));
         }

@@ -494,11 +494,10 @@ impl<'a> World<'a> {
     /// The largest configured size that `vm` has had until now.
     pub(crate) fn largest_size(&self, vm: &Vm<'_>) -> i64 {
         let sizes = self.resized.iter().filter_map(|event| match event.what {
-            What::Edit { vm: id, edit: Edit::Memory(mib) | Edit::MinimumMemory(mib) }
-                if id == vm.guest.id =>
-            {
-                Some(mib)
-            }
+            What::Edit {
+                vm: id,
+                edit: Edit::Memory(mib) | Edit::MinimumMemory(mib) | Edit::MemoryAndBalloon(mib),
+            } if id == vm.guest.id => Some(mib),
             _ => None,
         });
         sizes.fold(vm.largest_edit, i64::max)
@@ -514,6 +513,12 @@ impl<'a> World<'a> {
         vm.before_rightsize = size.and(before_pending.or(Some(next)));
         let size = size.or(before).unwrap_or(next);
         let option = vm.size_option();
+        // The admin has lowered the ceiling to the size, so the two move together.
+        let has_lost_ceiling = vm.guest.has_ceiling
+            && vm.configured.at_next_start("memory") == vm.configured.at_next_start("balloon");
+        if has_lost_ceiling {
+            vm.configured.set_now("memory", Some(&size.to_string()));
+        }
         vm.configured.set_now(option, Some(&size.to_string()));
         let is_pending_undo = is_undo && vm.config.is_pending(option);
         let may_wait = is_pending_undo && self.lacks_memory_for(id, size);
@@ -526,6 +531,7 @@ impl<'a> World<'a> {
         }
         let edit = match vm.guest.has_ceiling {
             false => Edit::Memory(size),
+            true if size > next && has_lost_ceiling => Edit::MemoryAndBalloon(size),
             true if size > next => Edit::MinimumMemory(size),
             // `qm set` would squeeze the running guest, and so make the day without the agent worse.
             true => return,
