@@ -144,11 +144,17 @@ impl Judge {
                 .vms
                 .iter()
                 .any(|other| other.guest.id != vm.guest.id && other.runs() && is_enlarged(other));
-        // Released VMs have taken that memory by `deflate-on-oom`, and the node has none left. The agent may not shrink them.
+        // VMs have taken that memory by `deflate-on-oom`, and the node has none left. The agent may not shrink a released one. A managed
+        // one takes back what its programs use, which counts only if the idle memory of all VMs with a range is too little.
+        let has = vm.usable().unwrap_or(0);
+        let lacks_idle = kept_from_growth(world, vm) + has + lacks > most_with_growth(world);
         let taken = |other: &Vm<'_>| {
-            let qemu =
-                other.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom && !other.is_managed());
-            qemu.map_or(0, |qemu| (qemu.allocated() - other.configured_size).max(0))
+            let keeps = match other.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom) {
+                Some(qemu) if !other.is_managed() => qemu.allocated(),
+                Some(qemu) if lacks_idle => qemu.allocated().min(other.need()),
+                _ => 0,
+            };
+            (keeps - other.configured_size).max(0)
         };
         let is_full = world.day.memory - world.available() + lacks > most_with_growth(world);
         let pays_for_deflation =
