@@ -124,7 +124,8 @@ impl fmt::Debug for ConfigLines {
 
 /// If an option has several lines, the last one counts.
 fn value_in<'a>(lines: &'a [String], option: &str) -> Option<&'a str> {
-    let mut pairs = lines.iter().filter_map(|line| key_value(line));
+    let candidates = lines.iter().filter(|line| line.starts_with(option));
+    let mut pairs = candidates.filter_map(|line| key_value(line));
     Some(pairs.rfind(|(key, _)| *key == option)?.1)
 }
 
