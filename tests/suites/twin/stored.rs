@@ -102,10 +102,15 @@ fn the_host_kills_only_a_grown_guest_where_the_sizes_fit() {
     }
 }
 
-/// The growth of a killed job fills with page cache. On the other day, pvestatd has already brought the node back to its target.
+/// The memory of a killed job fills with page cache, above the configured size or within it. On the last day, pvestatd has already
+/// brought the node back to its target.
 #[test]
 fn an_unmanaged_auto_ballooned_vm_gets_its_memory_back_after_growth() {
-    for name in ["killed-job-keeps-its-growth", "neighbour-held-at-pvestatd-target"] {
+    for name in [
+        "killed-job-keeps-its-growth",
+        "idle-after-a-kill-beside-growth",
+        "neighbour-held-at-pvestatd-target",
+    ] {
         assert_lacks(name, &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone]);
     }
 }

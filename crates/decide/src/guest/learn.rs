@@ -180,12 +180,10 @@ impl Evaluation<'_> {
             usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
             under_pressure = usage.under_pressure;
             was_killed = kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
-            kills.follow_idle_guest(
-                self.now,
-                &usage,
-                method.allocation,
-                method.configured_size(vm),
-            );
+            // Otherwise the growth of another guest, or a VM that pvestatd shrinks for it, would pay for this idle memory.
+            let yields = self.has_range && self.node.has_growth && self.node.has_waiting_need;
+            let kept = if yields { Size::ZERO } else { method.configured_size(vm) };
+            kills.follow_idle_guest(self.now, &usage, method.allocation, kept);
             usage.under_pressure |= was_killed;
             if was_killed {
                 state.lead = None;
