@@ -1,4 +1,4 @@
-//! A stock Debian 12 scales from the configuration file alone. All sizes are read inside the guest.
+//! A stock Debian 12 scales with the configuration file and the steps that the journal names. All sizes are read inside the guest.
 
 use std::time::Duration;
 
@@ -59,7 +59,10 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
     daemon.eventually("the agent runs", |_| true);
     node.write_config(FILE);
     daemon.signal(Signal::SIGHUP);
-    daemon.says("memory can reach 2 of the 16 GiB that you allow. CPU can reach 2 of the 8 cores that you allow. Run `qm reboot 101`.");
+    let ceiling = "set 101 --memory 16384 --balloon 2048 --shares 0";
+    daemon.says(&format!("`qm {ceiling}` makes that a higher ceiling"));
+    daemon.says("CPU can reach 2 of the 8 cores that you allow. Run `qm reboot 101`.");
+    node.qm(ceiling.split(' ')).succeeded();
     node.qm(["reboot", "101"]).succeeded();
     let mut guest = Serial::connect_to_shell(&serial);
     let mut total = 0;
@@ -67,7 +70,9 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
         std::mem::replace(&mut total, guest.meminfo("MemTotal")) == total && total < 2560
     });
     let prepared = guest.meminfo("MemAvailable");
-    assert!(prepared >= available, "{available} MiB were available, and {prepared} are");
+    // The manual states both costs: 2.3 % of the added memory, and 10 MiB for the slots.
+    let cost = (16384 - 2048) * 23 / 1000 + 10;
+    assert!(prepared + cost >= available, "{available} MiB were available, and {prepared} are");
     assert_eq!(guest.run("cat /sys/devices/system/cpu/present"), "0-1", "{}", daemon.log());
 
     let plain = outgrow(&mut guest, &daemon);

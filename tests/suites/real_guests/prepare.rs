@@ -43,6 +43,6 @@ fn an_auto_ballooned_guest_that_leaves_dimms_offline_boots_as_before() {
     let with_dimms = vm.without("balloon").set("hotplug", "memory").set("numa", 1);
     let (offline, _) = boot(&turn, &with_dimms, "{max: 150%}");
     println!("CPUs and MiB: {before:?}, then {after:?}; with DIMMs {offline:?}");
-    // The second possible vCPU takes some memory.
-    assert!(after.0 == before.0 && after.1 + 2 >= before.1 && offline.1 < 1024);
+    // The vCPU slots take about 10 MiB (docs/guests.md).
+    assert!(after.0 == before.0 && after.1 + 10 >= before.1 && offline.1 < 1024);
 }
