@@ -2,6 +2,7 @@
 
 use vm_autoscale_options::Hotplug;
 
+use super::guarantee::needs_fit;
 use super::{GuestCause, HostCause, Judge};
 use crate::day::{OWN_USE, QEMU, Trouble};
 use crate::generate::{MODERATE_RISE, RESERVE, SLOW_RISE};
@@ -145,13 +146,12 @@ impl Judge {
                 .iter()
                 .any(|other| other.guest.id != vm.guest.id && other.runs() && is_enlarged(other));
         // VMs have taken that memory by `deflate-on-oom`, and the node has none left. The agent may not shrink a released one. A managed
-        // one takes back what its programs use, which counts only if the idle memory of all VMs with a range is too little.
-        let has = vm.usable().unwrap_or(0);
-        let lacks_idle = kept_from_growth(world, vm) + has + lacks > most_with_growth(world);
+        // one takes back what its programs use, which counts only if the present needs do not fit the node.
+        let needs_fit = needs_fit(world, vm.guest.id, vm.usable().unwrap_or(0) + lacks);
         let taken = |other: &Vm<'_>| {
             let keeps = match other.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom) {
                 Some(qemu) if !other.is_managed() => qemu.allocated(),
-                Some(qemu) if lacks_idle => qemu.allocated().min(other.need()),
+                Some(qemu) if !needs_fit => qemu.allocated().min(other.need()),
                 _ => 0,
             };
             (keeps - other.configured_size).max(0)

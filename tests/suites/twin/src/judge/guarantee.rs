@@ -38,7 +38,8 @@ pub(super) fn needs_fit(world: &World<'_>, id: u32, need: i64) -> bool {
     OWN_USE + world.vms.iter().map(of_guest).sum::<i64>() <= most_with_growth(world)
 }
 
-/// A VM with a range needs its programs and its minimum. Any other VM needs its page cache too, because nobody may take that.
+/// A VM with a range needs its programs and its minimum. Any other VM needs its page cache too, because nobody may take that, and
+/// its programs up to its configured size.
 fn present_need(vm: &Vm<'_>) -> i64 {
     let rise = vm.programs().and_then(|programs| programs.rise);
     let programs = match rise.map(|rise| rise.what) {
@@ -49,6 +50,6 @@ fn present_need(vm: &Vm<'_>) -> i64 {
         None => programs,
         Some(qemu) if qemu.is_prelaunch => vm.resident(),
         Some(_) if gives_memory(vm) => QEMU + (programs + MARGIN).max(vm.configured_size / 2),
-        Some(_) => vm.committed(),
+        Some(_) => vm.committed().max(QEMU + vm.configured_size.min(programs + MARGIN)),
     }
 }
