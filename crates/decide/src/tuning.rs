@@ -94,6 +94,9 @@ pub(crate) struct Tuning {
     /// The part of its configured size that a VM keeps, whatever a grown guest needs. The safe limit of overcommit therefore counts on
     /// no more than the rest.
     pub(crate) kept_from_growth: Factor,
+    /// The free memory that Windows keeps from the growth of others. Its statistics come seconds late, so it must outlast a fast rise
+    /// until the agent has seen that and has taken growth back.
+    pub(crate) free_in_windows: Mib,
     /// The memory beyond earlyoom's threshold, which gives a scale-up the time to arrive.
     pub(crate) earlyoom_lead: Mib,
     /// The smallest allowance for memory that a guest's kernel reserves without writing to it, for example for a crash kernel. The
@@ -231,6 +234,7 @@ pub(crate) const TUNING: Tuning = Tuning {
     worthwhile: Mib(512),
     above_margin: Mib(512),
     kept_from_growth: Factor(0.5),
+    free_in_windows: Mib(4096),
     earlyoom_lead: Mib(256),
     least_kernel_reserve: Mib(512),
     between_steps: Duration::from_secs(10),

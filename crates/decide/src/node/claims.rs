@@ -59,8 +59,8 @@ pub(super) enum Purpose {
     AboveConfigured,
 }
 
-/// The size that each of the `guests` keeps for want of a range: what it would have if no guest had grown. The `free` memory and
-/// `kept_free` are those of such a node.
+/// The size that each of the `guests` keeps for want of a range: what it would have if no guest had grown. Windows keeps a part of it
+/// also with a range. The `free` memory and `kept_free` are those of such a node.
 pub(super) fn floors(
     guests: &[GuestTarget<'_>],
     free: Size,
@@ -76,7 +76,14 @@ pub(super) fn floors(
         .collect();
     let division = Claim::divide(&claims, free, kept_free);
     let floor = |(guest, (_, claim)): (&GuestTarget<'_>, &(Size, Claim))| {
-        if guest.grant.standing().has_range { Size::ZERO } else { claim.size(division) }
+        let most = match guest.grant.standing().has_range {
+            false => Size::INFINITE,
+            true if guest.adjustment.is_filled_at_boot => {
+                guest.adjustment.need + TUNING.free_in_windows.into()
+            }
+            true => Size::ZERO,
+        };
+        claim.size(division).min(most)
     };
     guests.iter().zip(&claims).map(floor).collect()
 }
