@@ -135,3 +135,18 @@ fn idle_memory_goes_to_an_unmanaged_auto_ballooned_vm_beside_growth() {
 fn a_vm_that_has_opted_out_keeps_auto_ballooning_after_a_pause() {
     assert_lacks("opted-out-before-a-pause", &[Kind::OptedOutStaysReduced]);
 }
+
+/// The job of a managed VM has filled it and was killed. On the second day, a pause begins before the agent has reduced that VM again.
+#[test]
+fn an_unmanaged_auto_ballooned_vm_does_not_pay_for_the_idle_memory_of_a_managed_one() {
+    for name in ["kill-in-the-first-hour", "pause-after-a-kill"] {
+        assert_lacks(name, &[Kind::KillWithoutRange, Kind::LossWithinSize]);
+    }
+}
+
+#[test]
+fn a_reduced_windows_vm_survives_a_rise_beside_growth() {
+    for name in ["windows-rises-beside-a-job", "windows-rises-at-the-reserve"] {
+        assert_lacks(name, &[Kind::LossWithinSize, Kind::LossOfUsedMemory]);
+    }
+}

@@ -340,6 +340,15 @@ impl Evaluation<'_> {
         Some(size.max(harmless.min(vm.configured_options.most_memory().into())))
     }
 
+    /// Whether unmanaged VMs lack memory, because the agent holds this VM above the size that pvestatd would give it.
+    pub(super) fn displaces_unmanaged(&self, vm: &VmView, method: &UsableMethod) -> bool {
+        let is_above = |size| method.allocation >= size + worthwhile(Resource::Memory);
+        method.method.resource() == Resource::Memory
+            && !vm.memory.auto_ballooning().can_lower()
+            && self.node.pvestatd_share.is_some_and(|share| share.spare < Size::ZERO)
+            && self.size_by_pvestatd(vm, Mib::ZERO).is_some_and(is_above)
+    }
+
     /// Whether `resource` is memory, and the node has hardly any left.
     pub(super) fn is_buffer_gone(&self, resource: Resource) -> bool {
         resource == Resource::Memory && self.node.is_buffer_gone
@@ -358,7 +367,9 @@ impl Evaluation<'_> {
         }
         let resource = method.method.resource();
         let is_needed = self.has_range && (self.node.has_growth || self.node.has_waiting_need);
-        let is_urgent = self.is_buffer_gone(resource) || resource == Resource::Memory && is_needed;
+        let is_urgent = self.is_buffer_gone(resource)
+            || resource == Resource::Memory && is_needed
+            || self.displaces_unmanaged(vm, method);
 
         // The cooldown prevents flapping, which a second shrink cannot cause. No page cache grows into the freed memory.
         let state = learned.state(vm.id, resource);

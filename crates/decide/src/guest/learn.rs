@@ -180,8 +180,9 @@ impl Evaluation<'_> {
             usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
             under_pressure = usage.under_pressure;
             was_killed = kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
-            // Otherwise the growth of another guest, or a VM that pvestatd shrinks for it, would pay for this idle memory.
-            let yields = self.has_range && self.node.has_growth && self.node.has_waiting_need;
+            // Otherwise the growth of another guest, or an unmanaged VM that pvestatd shrinks, would pay for this idle memory.
+            let yields = self.has_range && self.node.has_growth && self.node.has_waiting_need
+                || self.displaces_unmanaged(vm, method);
             let kept = if yields { Size::ZERO } else { method.configured_size(vm) };
             kills.follow_idle_guest(self.now, &usage, method.allocation, kept);
             usage.under_pressure |= was_killed;

@@ -462,6 +462,11 @@ impl NodeMemory {
         !self.sizes_fit() || Size::from(peaks) > self.capacity + self.reserve
     }
 
+    /// Whether pvestatd holds unmanaged VMs below their sizes.
+    pub(super) fn is_squeezing_unmanaged(&self) -> bool {
+        self.missed_by_auto_ballooned > self.slack()
+    }
+
     /// [`Self::for_auto_ballooned`] plus the memory that pvestatd would give back to those VMs. pvestatd holds the node at its target, so the node's usage
     /// alone does not show what they have lost.
     pub(super) fn to_fill_auto_ballooned(&self) -> Size {

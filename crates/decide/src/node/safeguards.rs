@@ -1,8 +1,10 @@
 //! Prepares the node for [a time in which the agent cannot act](crate::guest::absence). Every plan has this part, because a stop or a
 //! kill can come at any tick.
 
+use std::collections::BTreeMap;
+
 use vm_autoscale_model::{
-    Change, LiveSizes, Moment, Reason, Resource, Safeguards, Size, Snapshot, VmView,
+    Change, LiveSizes, Moment, Reason, Resource, Safeguards, Size, Snapshot, VmId, VmView,
 };
 
 use super::grant::Grant;
@@ -28,21 +30,20 @@ pub(crate) fn safeguards(
         let more = grant.allocation_delta().max(Size::ZERO);
         Some((vm.id, is_killed_first(vm, balloon, more, now)?))
     });
+    let killed_first: BTreeMap<VmId, bool> = killed_first.collect();
     let spare = node.map_or(Size::ZERO, |node| node.spare_without_growth(grants));
     let mut at_stop = returns_at_stop(grants, spare);
     // A stop only returns what was reclaimed, and starts no command for that.
     at_stop.retain(|change| live.live_size(change).is_some_and(|it| !it.is_lasting));
     at_stop.extend(grants.iter().filter_map(shrink_at_stop));
     let depends = node.is_some_and(NodeMemory::depends_on_auto_ballooning);
-    let taken_over = snapshot
-        .vms
-        .values()
-        .filter(|vm| depends && vm.owner == snapshot.node && lacks_its_minimum(vm));
-    Safeguards {
-        killed_first: killed_first.collect(),
-        at_stop,
-        needs_auto_ballooning: taken_over.map(|vm| vm.id).collect(),
-    }
+    // Otherwise unmanaged VMs would bear all of pvestatd's pressure. A grown VM would lose its job to it.
+    let squeezes = node.is_some_and(NodeMemory::is_squeezing_unmanaged);
+    let goes_back = |vm: &VmView| depends || squeezes && killed_first.get(&vm.id) == Some(&false);
+    let taken_over =
+        snapshot.vms.values().filter(|vm| vm.owner == snapshot.node && lacks_its_minimum(vm));
+    let needs_auto_ballooning = taken_over.filter(|vm| goes_back(vm)).map(|vm| vm.id).collect();
+    Safeguards { killed_first, at_stop, needs_auto_ballooning }
 }
 
 /// Whether the agent has deleted the `balloon` of an auto-ballooned VM, and can write it back now.
