@@ -118,6 +118,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) demanded_balloons: Vec<i64>,
     /// The configured size to which the undo of `rightsize` must lead.
     pub(crate) before_rightsize: Option<i64>,
+    /// Whether the VM had no ceiling left at its last `rightsize`, so that `memory` moved with `balloon`.
+    has_lost_ceiling: bool,
     /// Whether the guest was managed, and the admin has opted it out.
     pub(crate) has_opted_out: bool,
     /// Whether a release has taken the guest out of `select.vms`.
@@ -318,6 +320,7 @@ impl<'a> World<'a> {
             has_admins_balloon: false,
             demanded_balloons: Vec::new(),
             before_rightsize: None,
+            has_lost_ceiling: false,
             has_opted_out: !guest.opts_in()
                 && matches!(guest.begins, Begins::Elsewhere { reduced_to: Some(_) }),
             is_released: false,
@@ -513,10 +516,11 @@ impl<'a> World<'a> {
         vm.before_rightsize = size.and(before_pending.or(Some(next)));
         let size = size.or(before).unwrap_or(next);
         let option = vm.size_option();
-        // The admin has lowered the ceiling to the size, so the two move together.
-        let has_lost_ceiling = vm.guest.has_ceiling
-            && vm.configured.at_next_start("memory") == vm.configured.at_next_start("balloon");
-        if has_lost_ceiling {
+        if !is_undo {
+            vm.has_lost_ceiling = vm.guest.has_ceiling
+                && vm.configured.at_next_start("memory") == vm.configured.at_next_start("balloon");
+        }
+        if vm.has_lost_ceiling {
             vm.configured.set_now("memory", Some(&size.to_string()));
         }
         vm.configured.set_now(option, Some(&size.to_string()));
@@ -531,7 +535,7 @@ impl<'a> World<'a> {
         }
         let edit = match vm.guest.has_ceiling {
             false => Edit::Memory(size),
-            true if size > next && has_lost_ceiling => Edit::MemoryAndBalloon(size),
+            true if size > next && vm.has_lost_ceiling => Edit::MemoryAndBalloon(size),
             true if size > next => Edit::MinimumMemory(size),
             // `qm set` would squeeze the running guest, and so make the day without the agent worse.
             true => return,
