@@ -144,6 +144,12 @@ fn an_unmanaged_auto_ballooned_vm_does_not_pay_for_the_idle_memory_of_a_managed_
     }
 }
 
+/// The page cache of a neighbour refills in the seconds after its kill, and takes the node above the target of pvestatd.
+#[test]
+fn a_job_does_not_pay_for_the_idle_memory_after_a_kill() {
+    assert_lacks("cache-refills-after-a-kill", &[Kind::LossOfUsedMemory]);
+}
+
 #[test]
 fn a_reduced_windows_vm_survives_a_rise_beside_growth() {
     for name in ["windows-rises-beside-a-job", "windows-rises-at-the-reserve"] {

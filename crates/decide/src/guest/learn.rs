@@ -181,10 +181,10 @@ impl Evaluation<'_> {
             under_pressure = usage.under_pressure;
             was_killed = kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
             // Otherwise the growth of another guest, or an unmanaged VM that pvestatd shrinks, would pay for this idle memory.
-            let yields = self.has_range && self.node.has_growth && self.node.has_waiting_need
+            let is_wanted = self.has_range && self.node.has_growth && self.node.has_waiting_need
                 || self.displaces_unmanaged(vm, method);
-            let kept = if yields { Size::ZERO } else { method.configured_size(vm) };
-            kills.follow_idle_guest(self.now, &usage, method.allocation, kept);
+            let configured = method.configured_size(vm);
+            kills.follow_idle_guest(self.now, &usage, method.allocation, configured, is_wanted);
             usage.under_pressure |= was_killed;
             if was_killed {
                 state.lead = None;

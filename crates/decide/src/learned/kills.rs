@@ -92,19 +92,22 @@ impl Kills {
         killed
     }
 
-    /// Ends the scale-up of a guest that has stayed idle after its kill. Up to the size `kept`, the scale-up keeps waiting: that
-    /// keeps the memory of the guest from being reclaimed before its program starts again.
+    /// Ends the scale-up of a grown guest that has stayed idle after its kill. Up to its `configured` size, the scale-up keeps waiting: that
+    /// keeps the memory of the guest from being reclaimed before its program starts again. If that memory `is_wanted`, nothing waits.
     pub(crate) fn follow_idle_guest(
         &mut self,
         now: Moment,
         usage: &Usage,
         allocation: Size,
-        kept: Size,
+        configured: Size,
+        is_wanted: bool,
     ) {
+        let is_low = self.growth.is_some_and(|(at, _)| at < now)
+            && usage.need() < allocation * (TUNING.full_before_kill.0 - TUNING.drop_of_kill.0);
         self.is_idle = self.growth.is_some_and(|(at, _)| now.since(at) > TUNING.idle_growth_waits)
             && self.calm.is_some()
-            && usage.need() < allocation * (TUNING.full_before_kill.0 - TUNING.drop_of_kill.0);
-        if self.is_idle && allocation * FULL > kept {
+            && is_low;
+        if self.is_idle && allocation * FULL > configured || is_low && is_wanted {
             self.growth = None;
         }
     }
