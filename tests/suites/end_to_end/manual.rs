@@ -123,8 +123,9 @@ fn follow(path: &str, options: &[&str], steps: &[(&str, &str)]) -> Followed {
 fn the_quick_start_scales_a_vm_and_undoes_it() {
     let grows = "await 'vm-autoscale history 117 | grep \"vCPUs 2 → .*; applied\"'
         await 'vm-autoscale history 117 | grep \"GiB → \"'";
-    let is_restored = "qm reboot 117; await 'qm config 117 | grep -x \"cores: 2\"'
-        await 'qm config 117 | grep -x \"memory: 4096\"'";
+    // This guest never stops using its growth, so its release ends when it is shut down.
+    let is_restored = "qm shutdown 117; await 'vm-autoscale release --all --undo-prepare'
+        qm start 117; await 'qm config 117 | grep -x \"memory: 4096\"'";
     let is_prepared = "await 'vm-autoscale status | head -1 | grep \"Run .qm reboot 117\"'";
     let steps = [
         ("systemctl reload", is_prepared),

@@ -273,7 +273,7 @@ fn a_guest_in_which_virtio_mem_has_never_worked_keeps_its_options() {
             "the journal names the cause",
             || daemon.log().contains(why),
         );
-        daemon.says("`memory.method: balloon` works without that.");
+        daemon.says("Set `memory.method: balloon`, which works without that.");
         assert_eq!(daemon.log().matches(why).count(), 1, "{}", daemon.log());
         node.qm(["reboot", "101"]).succeeded();
         node.await_boot(101);
