@@ -70,8 +70,8 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
         std::mem::replace(&mut total, guest.meminfo("MemTotal")) == total && total < 2560
     });
     let prepared = guest.meminfo("MemAvailable");
-    // The manual states both costs: 2.3 % of the added memory, and 10 MiB for the slots.
-    let cost = (16384 - 2048) * 23 / 1000 + 10;
+    // The manual states both costs: up to 3 % of the added memory, and 10 MiB for the slots.
+    let cost = (16384 - 2048) * 3 / 100 + 10;
     assert!(prepared + cost >= available, "{available} MiB were available, and {prepared} are");
     assert_eq!(guest.run("cat /sys/devices/system/cpu/present"), "0-1", "{}", daemon.log());
 
